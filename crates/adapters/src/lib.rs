@@ -5,8 +5,8 @@
 mod http;
 mod kafka;
 pub mod logs;
-mod nearby;
 pub mod objects;
+mod per_event_loop;
 mod redis;
 pub mod services;
 pub mod site;

@@ -16,10 +16,10 @@ use tracing::Level;
 use url::Url;
 
 /// The timeout of a request.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The maximum size of a response, in bytes.
-const ANSWER: usize = 4 << 20;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
 /// The longest `Retry-After` that is honoured, so that one wrong response cannot stop the log for long.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
@@ -43,13 +43,13 @@ pub struct Entry {
 
 /// The reason why entries were not delivered.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Undelivered {
+pub enum DeliveryError {
     /// A transient failure. The entries may be sent again.
-    ForNow(String),
+    Transient(String),
     /// The entries may be sent again after the delay that the server gave in `Retry-After`.
     Throttled(Duration, String),
     /// This many entries were permanently rejected. The others were delivered.
-    Refused(usize, String),
+    Rejected(usize, String),
 }
 
 #[derive(Clone, Copy)]
@@ -100,7 +100,7 @@ impl Collector {
     ///
     /// # Errors
     /// Fails if any entry was not delivered.
-    pub async fn send(&self, entries: &[Entry]) -> Result<(), Undelivered> {
+    pub async fn send(&self, entries: &[Entry]) -> Result<(), DeliveryError> {
         let (media_type, body) = match self.protocol {
             Protocol::Otlp => ("application/json", self.otlp(entries).to_string()),
             Protocol::Elasticsearch => ("application/x-ndjson", entries.iter().map(|entry| self.bulk(entry)).collect()),
@@ -112,14 +112,15 @@ impl Collector {
         let exchange = async {
             let (head, body) =
                 self.origin.send(head, &self.url, body.into()).await.map_err(|e| e.to_string())?.into_parts();
-            Ok((head, Limited::new(body, ANSWER).collect().await.map_err(|e| e.to_string())?.to_bytes()))
+            Ok((head, Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map_err(|e| e.to_string())?.to_bytes()))
         };
-        let answer = tokio::time::timeout(PATIENCE, exchange).await.unwrap_or_else(|_| Err("request timed out".into()));
-        let (head, body) = answer.map_err(Undelivered::ForNow)?;
+        let response =
+            tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|_| Err("request timed out".into()));
+        let (head, body) = response.map_err(DeliveryError::Transient)?;
         let delay =
             head.headers.get(header::RETRY_AFTER).and_then(|value| retry_after(value.to_str().ok()?, Utc::now()));
         match (outcome(head.status, &serde_json::from_slice(&body).unwrap_or_default(), entries.len()), delay) {
-            (Err(Undelivered::ForNow(why)), Some(delay)) => Err(Undelivered::Throttled(delay, why)),
+            (Err(DeliveryError::Transient(reason)), Some(delay)) => Err(DeliveryError::Throttled(delay, reason)),
             (outcome, _) => outcome,
         }
     }
@@ -170,29 +171,29 @@ fn retry_after(value: &str, now: DateTime<Utc>) -> Option<Duration> {
 }
 
 /// Interprets the response to a request with `entries` entries. Both protocols return 200 even if they rejected some.
-fn outcome(status: StatusCode, answer: &Value, entries: usize) -> Result<(), Undelivered> {
-    let passes = |status: u64| matches!(status, 408 | 429 | 502..=504);
+fn outcome(status: StatusCode, response: &Value, entries: usize) -> Result<(), DeliveryError> {
+    let is_transient = |status: u64| matches!(status, 408 | 429 | 502..=504);
     if !status.is_success() {
-        let why = format!("server responded with {status}");
-        return Err(if passes(status.as_u16().into()) {
-            Undelivered::ForNow(why)
+        let reason = format!("server responded with {status}");
+        return Err(if is_transient(status.as_u16().into()) {
+            DeliveryError::Transient(reason)
         } else {
-            Undelivered::Refused(entries, why)
+            DeliveryError::Rejected(entries, reason)
         });
     }
-    let items = answer["items"].as_array().into_iter().flatten().map(|item| &item["create"]);
+    let items = response["items"].as_array().into_iter().flatten().map(|item| &item["create"]);
     // 409 means that an earlier attempt delivered the entry.
     let failed: Vec<&Value> = items.filter(|item| item["error"].is_object() && item["status"] != 409).collect();
-    if let Some(item) = failed.iter().find(|item| item["status"].as_u64().is_some_and(passes)) {
-        return Err(Undelivered::ForNow(item["error"]["type"].to_string()));
+    if let Some(item) = failed.iter().find(|item| item["status"].as_u64().is_some_and(is_transient)) {
+        return Err(DeliveryError::Transient(item["error"]["type"].to_string()));
     }
     if let Some(item) = failed.first() {
-        return Err(Undelivered::Refused(failed.len(), item["error"]["reason"].to_string()));
+        return Err(DeliveryError::Rejected(failed.len(), item["error"]["reason"].to_string()));
     }
-    let partial = &answer["partialSuccess"];
+    let partial = &response["partialSuccess"];
     // A 64-bit integer, which may be encoded as a JSON string.
     match partial["rejectedLogRecords"].to_string().trim_matches('"').parse() {
-        Ok(rejected @ 1..) => Err(Undelivered::Refused(entries.min(rejected), partial["errorMessage"].to_string())),
+        Ok(rejected @ 1..) => Err(DeliveryError::Rejected(entries.min(rejected), partial["errorMessage"].to_string())),
         _ => Ok(()),
     }
 }
@@ -213,14 +214,17 @@ mod tests {
     }
 
     #[test]
-    fn a_success_may_have_refused_some() {
-        let of = |answer| outcome(StatusCode::OK, &answer, 3);
+    fn successful_response_can_reject_some_entries() {
+        let of = |response| outcome(StatusCode::OK, &response, 3);
         let item = |status| json!({"create": {"status": status, "error": {"type": "t", "reason": "r"}}});
         assert_eq!(of(json!({"items": [{"create": {"status": 201}}, item(409)]})), Ok(()));
-        assert!(matches!(of(json!({"items": [item(400), item(409)]})), Err(Undelivered::Refused(1, _))));
-        assert!(matches!(of(json!({"items": [item(400), item(429)]})), Err(Undelivered::ForNow(_))));
-        assert!(matches!(of(json!({"partialSuccess": {"rejectedLogRecords": "2"}})), Err(Undelivered::Refused(2, _))));
+        assert!(matches!(of(json!({"items": [item(400), item(409)]})), Err(DeliveryError::Rejected(1, _))));
+        assert!(matches!(of(json!({"items": [item(400), item(429)]})), Err(DeliveryError::Transient(_))));
+        assert!(matches!(
+            of(json!({"partialSuccess": {"rejectedLogRecords": "2"}})),
+            Err(DeliveryError::Rejected(2, _))
+        ));
         assert_eq!((of(json!({"partialSuccess": {}})), of(Value::Null)), (Ok(()), Ok(())));
-        assert!(matches!(outcome(StatusCode::UNAUTHORIZED, &Value::Null, 3), Err(Undelivered::Refused(3, _))));
+        assert!(matches!(outcome(StatusCode::UNAUTHORIZED, &Value::Null, 3), Err(DeliveryError::Rejected(3, _))));
     }
 }

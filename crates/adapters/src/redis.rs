@@ -1,6 +1,6 @@
 //! A result cache on a Redis or Valkey server, using GET and SET with a time to live.
 //!
-//! Invariant: no cache request delays a query for longer than [`PATIENCE`]. After a failure, the cache is bypassed
+//! Invariant: no cache request delays a query for longer than [`COMMAND_TIMEOUT`]. After a failure, the cache is bypassed
 //! until a background task has reconnected.
 
 use atoll_macros::dyn_async;
@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The timeout of a command.
-const PATIENCE: Duration = Duration::from_millis(100);
+const COMMAND_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The connection timeout, which is also the minimum interval between connection attempts.
-const CONNECTING: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A client for one Redis server.
 #[derive(Clone)]
@@ -25,13 +25,13 @@ pub(crate) struct Redis {
     /// The prefix of all keys. Other applications may share the server.
     prefix: String,
     client: Client,
-    link: Arc<Mutex<Link>>,
+    state: Arc<Mutex<ConnectionState>>,
 }
 
 #[derive(Default)]
-struct Link {
+struct ConnectionState {
     connection: Option<MultiplexedConnection>,
-    tried: Option<Instant>,
+    last_attempt: Option<Instant>,
 }
 
 impl Redis {
@@ -46,22 +46,24 @@ impl Redis {
             Error::new(ErrorKind::InvalidParameterValue, "site option \"url\" is not a valid Redis URL")
                 .hint("Use redis://[[user]:password@]host[:port][/database], or rediss:// for TLS.")
         })?;
-        Ok(Redis { site: site.name.clone(), prefix: option("prefix"), client, link: Arc::default() })
+        Ok(Redis { site: site.name.clone(), prefix: option("prefix"), client, state: Arc::default() })
     }
 
     async fn connect(&self) -> std::result::Result<(), RedisError> {
-        let config = AsyncConnectionConfig::new().set_connection_timeout(Some(CONNECTING));
+        let config = AsyncConnectionConfig::new().set_connection_timeout(Some(CONNECT_TIMEOUT));
         let mut connection = self.client.get_multiplexed_async_connection_with_config(&config).await?;
         // A missing password is only detected by the first command.
         redis::cmd("PING").exec_async(&mut connection).await?;
-        self.link.lock().connection = Some(connection);
+        self.state.lock().connection = Some(connection);
         Ok(())
     }
 
     fn connection(&self) -> Option<MultiplexedConnection> {
-        let mut link = self.link.lock();
-        if link.connection.is_none() && link.tried.is_none_or(|tried| tried.elapsed() > CONNECTING) {
-            link.tried = Some(Instant::now());
+        let mut state = self.state.lock();
+        if state.connection.is_none()
+            && state.last_attempt.is_none_or(|last_attempt| last_attempt.elapsed() > CONNECT_TIMEOUT)
+        {
+            state.last_attempt = Some(Instant::now());
             let this = self.clone();
             tokio::spawn(async move {
                 if let Err(error) = this.connect().await {
@@ -69,18 +71,18 @@ impl Redis {
                 }
             });
         }
-        link.connection.clone()
+        state.connection.clone()
     }
 
-    async fn ask<T: FromRedisValue>(&self, command: &Cmd) -> Option<T> {
-        let error = match tokio::time::timeout(PATIENCE, command.query_async(&mut self.connection()?)).await {
-            Ok(Ok(answer)) => return Some(answer),
+    async fn run_command<T: FromRedisValue>(&self, command: &Cmd) -> Option<T> {
+        let error = match tokio::time::timeout(COMMAND_TIMEOUT, command.query_async(&mut self.connection()?)).await {
+            Ok(Ok(reply)) => return Some(reply),
             // A server that is out of memory still serves its existing entries, so keep the connection.
             Ok(Err(error)) if error.code() == Some("OOM") => return None,
             Ok(Err(error)) => error.to_string(),
             Err(_) => "request timed out".to_owned(),
         };
-        if self.link.lock().connection.take().is_some() {
+        if self.state.lock().connection.take().is_some() {
             tracing::warn!(
                 site = self.site,
                 error,
@@ -90,7 +92,7 @@ impl Redis {
         None
     }
 
-    fn name(&self, key: u64) -> String {
+    fn prefixed_key(&self, key: u64) -> String {
         format!("{}:{key:016x}", self.prefix)
     }
 }
@@ -99,18 +101,19 @@ impl Redis {
 impl CacheServer for Redis {
     async fn check(&self) -> Result<()> {
         self.connect().await.map_err(|error| {
-            let is_refused = error.kind() == redis::ErrorKind::AuthenticationFailed || error.code() == Some("NOAUTH");
-            let kind = if is_refused { ErrorKind::InvalidPassword } else { ErrorKind::SiteUnavailable };
+            let is_auth_failure =
+                error.kind() == redis::ErrorKind::AuthenticationFailed || error.code() == Some("NOAUTH");
+            let kind = if is_auth_failure { ErrorKind::InvalidPassword } else { ErrorKind::SiteUnavailable };
             Error::new(kind, format!("could not connect to site \"{}\": {error}", self.site))
         })
     }
 
     async fn get(&self, key: u64) -> Option<Vec<u8>> {
-        self.ask(redis::cmd("GET").arg(self.name(key))).await?
+        self.run_command(redis::cmd("GET").arg(self.prefixed_key(key))).await?
     }
 
-    async fn put(&self, key: u64, bytes: Vec<u8>, lives: Duration) {
-        let lives = u32::try_from(lives.as_millis()).unwrap_or(u32::MAX).max(1);
-        self.ask::<()>(redis::cmd("SET").arg(self.name(key)).arg(bytes).arg("PX").arg(lives)).await;
+    async fn put(&self, key: u64, bytes: Vec<u8>, ttl: Duration) {
+        let ttl = u32::try_from(ttl.as_millis()).unwrap_or(u32::MAX).max(1);
+        self.run_command::<()>(redis::cmd("SET").arg(self.prefixed_key(key)).arg(bytes).arg("PX").arg(ttl)).await;
     }
 }

@@ -15,14 +15,14 @@ use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-type Open<T> = Mutex<Vec<(Site, Arc<T>)>>;
+type ClientCache<T> = Mutex<Vec<(Site, Arc<T>)>>;
 
 /// Caches Kafka, Redis and S3 clients, and provides file storage for blobs that have no site.
 pub struct Clients {
     files: PathBuf,
-    brokers: Open<Kafka>,
-    caches: Open<Redis>,
-    buckets: Open<S3>,
+    brokers: ClientCache<Kafka>,
+    caches: ClientCache<Redis>,
+    buckets: ClientCache<S3>,
 }
 
 impl Clients {
@@ -32,13 +32,13 @@ impl Clients {
     }
 }
 
-fn client<T>(open: &Open<T>, site: &Site, make: fn(&Site) -> Result<T>) -> Result<Arc<T>> {
+fn get_or_open<T>(open: &ClientCache<T>, site: &Site, make: fn(&Site) -> Result<T>) -> Result<Arc<T>> {
     let mut open = open.lock();
-    if let Some((_, client)) = open.iter().find(|(of, _)| of == site) {
+    if let Some((_, client)) = open.iter().find(|(cached_site, _)| cached_site == site) {
         return Ok(client.clone());
     }
     let client = Arc::new(make(site)?);
-    open.retain(|(of, _)| of.id != site.id);
+    open.retain(|(cached_site, _)| cached_site.id != site.id);
     open.push((site.clone(), client.clone()));
     Ok(client)
 }
@@ -46,15 +46,15 @@ fn client<T>(open: &Open<T>, site: &Site, make: fn(&Site) -> Result<T>) -> Resul
 impl Services for Clients {
     fn objects(&self, site: Option<&Site>) -> Result<Arc<dyn ObjectStore>> {
         let Some(site) = site else { return Ok(Arc::new(Files::new(&self.files))) };
-        Ok(client(&self.buckets, site, S3::open)?)
+        Ok(get_or_open(&self.buckets, site, S3::open)?)
     }
 
     fn broker(&self, site: &Site) -> Result<Arc<dyn Broker>> {
-        Ok(client(&self.brokers, site, Kafka::open)?)
+        Ok(get_or_open(&self.brokers, site, Kafka::open)?)
     }
 
     fn cache(&self, site: &Site) -> Result<Arc<dyn CacheServer>> {
-        Ok(client(&self.caches, site, Redis::open)?)
+        Ok(get_or_open(&self.caches, site, Redis::open)?)
     }
 
     fn retain(&self, sites: &[&Site]) {

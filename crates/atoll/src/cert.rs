@@ -31,14 +31,14 @@ pub struct CertArgs {
 
 /// Issues a node certificate, creating the certificate authority first if necessary.
 pub fn run(args: &CertArgs) -> ExitCode {
-    let made = || {
+    let issue = || {
         let authority = Authority::in_directory(&args.dir, DAY * 3650)?;
         authority.issue(NodeId(args.node), &args.hosts, DAY * args.days)?.save(&args.dir)
     };
-    match made() {
+    match issue() {
         Ok((certificate, key)) => {
             let ca = args.dir.join("ca.pem");
-            term::say(format_args!(
+            term::eprint_line(format_args!(
                 "Start node {} with\n  --cluster-ca {} --cluster-cert {} --cluster-key {}",
                 args.node,
                 ca.display(),
@@ -49,7 +49,7 @@ pub fn run(args: &CertArgs) -> ExitCode {
         }
         Err(error) => {
             let hint = error.hint_text().map(|hint| format!("\nHINT: {hint}")).unwrap_or_default();
-            term::fail(format_args!("{}{hint}", error.message()));
+            term::eprint_error(format_args!("{}{hint}", error.message()));
             ExitCode::FAILURE
         }
     }

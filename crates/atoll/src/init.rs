@@ -37,7 +37,7 @@ pub async fn run(args: InitArgs) -> ExitCode {
     let (transport, join) = match connect(args.serve) {
         Ok(both) => both,
         Err(error) => {
-            term::fail(error);
+            term::eprint_error(error);
             return ExitCode::from(2);
         }
     };
@@ -52,7 +52,7 @@ pub async fn run(args: InitArgs) -> ExitCode {
                 Some(_) => "the cluster is not ready",
                 None => "could not found a cluster",
             };
-            term::fail(format_args!("{summary}: {}", StartError::from(error)));
+            term::eprint_error(format_args!("{summary}: {}", StartError::from(error)));
             return ExitCode::FAILURE;
         }
     };
@@ -96,7 +96,7 @@ impl Init<'_> {
                     Err(error) if !is_late => {
                         if self.founded.is_none() && reported != error.message() {
                             reported = error.message().to_owned();
-                            term::say(format_args!("Waiting: {reported}"));
+                            term::eprint_line(format_args!("Waiting: {reported}"));
                         }
                     }
                     last => return last,

@@ -21,13 +21,13 @@ pub fn init(server: &ServeConfig) -> Result<Option<send::Sender>, ConfigError> {
     let instance = server.node_id.map_or_else(|| server.sql_addr.to_string(), |node| format!("node {node}"));
     let collector = config.send.as_deref().map(|url| Collector::open(url, instance)).transpose();
     let (queue, sender) =
-        collector.map_err(|why| ConfigError::Invalid(format!("log.send: {why}")))?.map(send::to).unzip();
+        collector.map_err(|reason| ConfigError::Invalid(format!("log.send: {reason}")))?.map(send::start).unzip();
     let filter = EnvFilter::try_new(directives(&config.level))
         .map_err(|e| ConfigError::Invalid(format!("invalid log level `{}`: {e}", config.level)))?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(io::stderr)
-        .with_ansi(term::colours(&io::stderr()));
+        .with_ansi(term::supports_colour(&io::stderr()));
     let installed = match config.format {
         LogFormat::Text => builder.fmt_fields(EscapedFields).finish().with(queue).try_init(),
         LogFormat::Json => {
@@ -55,7 +55,7 @@ mod tests {
     use super::directives;
 
     #[test]
-    fn a_bare_level_is_atolls_own() {
+    fn bare_level_applies_only_to_atoll() {
         assert_eq!(directives("info"), "warn,openraft=off,atoll=info");
         assert_eq!(directives("TRACE"), "warn,openraft=off,atoll=trace");
         assert_eq!(directives("error"), "error,openraft=off");

@@ -166,7 +166,7 @@ fn main() -> ExitCode {
     let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(error) => {
-            term::fail(format_args!("could not start the async runtime: {error}"));
+            term::eprint_error(format_args!("could not start the async runtime: {error}"));
             return ExitCode::FAILURE;
         }
     };
@@ -209,7 +209,7 @@ fn show_config(args: ConfigArgs) -> ExitCode {
         match resolved.and_then(|c| toml::to_string(&c).map_err(|e| e.to_string())) {
             Ok(text) => text,
             Err(error) => {
-                term::fail(error);
+                term::eprint_error(error);
                 return ExitCode::from(2);
             }
         }

@@ -37,7 +37,7 @@ pub fn completions(args: &CompletionsArgs, mut command: Command) -> ExitCode {
     let mut out = io::stdout().lock();
     match out.write_all(&script).and_then(|()| out.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            term::fail(format_args!("could not write the completions: {error}"));
+            term::eprint_error(format_args!("could not write the completions: {error}"));
             ExitCode::FAILURE
         }
         _ => ExitCode::SUCCESS,
@@ -52,7 +52,7 @@ pub fn man(args: &ManArgs, command: Command) -> ExitCode {
     match fs::create_dir_all(&args.dir).and_then(|()| write_pages(&command, &args.dir)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            term::fail(format_args!("could not write man pages to \"{}\": {error}", args.dir.display()));
+            term::eprint_error(format_args!("could not write man pages to \"{}\": {error}", args.dir.display()));
             ExitCode::FAILURE
         }
     }

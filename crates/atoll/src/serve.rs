@@ -22,7 +22,7 @@ pub async fn run(args: ServeArgs) -> ExitCode {
     let (config, log) = match args.resolve().and_then(|c| logging::init(&c).map(|log| (c, log))) {
         Ok(both) => both,
         Err(error) => {
-            term::fail(error);
+            term::eprint_error(error);
             return ExitCode::from(2);
         }
     };
@@ -40,7 +40,7 @@ async fn serve(config: &ServeConfig) -> ExitCode {
     let mut signals = match StopSignals::listen() {
         Ok(signals) => signals,
         Err(error) => {
-            term::fail(format_args!("could not install signal handlers: {error}"));
+            term::eprint_error(format_args!("could not install signal handlers: {error}"));
             return ExitCode::FAILURE;
         }
     };
@@ -49,7 +49,7 @@ async fn serve(config: &ServeConfig) -> ExitCode {
         started = wiring::start(config) => match started {
             Ok(server) => server,
             Err(error) => {
-                term::fail(format_args!("cannot start: {error}"));
+                term::eprint_error(format_args!("cannot start: {error}"));
                 return ExitCode::FAILURE;
             }
         },
@@ -63,14 +63,14 @@ async fn serve(config: &ServeConfig) -> ExitCode {
         biased;
         never = systemd::serving(server.sql_addr(), server.availability()) => match never {},
         error = announce(&mut server, config) => {
-            term::fail(format_args!("cannot start: {error}"));
+            term::eprint_error(format_args!("cannot start: {error}"));
             return ExitCode::FAILURE;
         }
         name = signals.next() => name,
     };
     systemd::stopping(config.shutdown_grace.0);
     tracing::info!(signal = name, grace = %config.shutdown_grace, "stopping");
-    if stop(server, config, signals.again()).await {
+    if stop(server, config, signals.next_distinct()).await {
         tracing::info!("stopped");
     } else {
         tracing::warn!("stopped before all statements finished");
@@ -92,11 +92,11 @@ async fn announce(server: &mut RunningServer, config: &ServeConfig) -> StartErro
 }
 
 /// Shuts down `server`. Returns false if the grace period expired or `force` completed first.
-pub async fn stop<T>(server: RunningServer, config: &ServeConfig, impatient: impl Future<Output = T>) -> bool {
+pub async fn stop<T>(server: RunningServer, config: &ServeConfig, force: impl Future<Output = T>) -> bool {
     tokio::select! {
         () = server.shutdown() => true,
         // The server cancels the remaining statements after the grace period. The extra second gives it time to do so.
         () = tokio::time::sleep(config.shutdown_grace.0 + Duration::from_secs(1)) => false,
-        _ = impatient => false,
+        _ = force => false,
     }
 }

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_for_nodes_is_not_one_for_clients() {
+    fn cluster_addr_requires_node_id() {
         let of = |node_id| {
             let cluster_addr = Some("127.0.0.1:7000".parse().expect("an address"));
             ServeArgs { node_id, cluster_addr, ..ServeArgs::default() }.resolve()

@@ -23,7 +23,7 @@ pub async fn run(servers: [&Server; 2], fragments: &str, scale: f64, rounds: u32
     let mut seconds = [Vec::new(), Vec::new()];
     for round in 0..rounds {
         for (i, server) in servers.iter().enumerate() {
-            term::say(format_args!("copy: round {} of {rounds}, {}", round + 1, server.name));
+            term::eprint_line(format_args!("copy: round {} of {rounds}, {}", round + 1, server.name));
             let mut client = server.target.connect().await?;
             client.query("DROP TABLE IF EXISTS reads").await?;
             client.query(&format!("{TABLE} {}", if i == 0 { fragments } else { "" })).await?;
@@ -35,7 +35,7 @@ pub async fn run(servers: [&Server; 2], fragments: &str, scale: f64, rounds: u32
             let loaded = client.copy_end().await?;
             seconds[i].push(began.elapsed().as_secs_f64());
             if loaded != scale.reads {
-                return Err(BenchError::Wrong(format!("{} loaded {loaded} of {} rows", server.name, scale.reads)));
+                return Err(BenchError::Unexpected(format!("{} loaded {loaded} of {} rows", server.name, scale.reads)));
             }
             client.query("DROP TABLE reads").await?;
             client.close().await;

@@ -36,13 +36,13 @@ const EVENTS: u32 = 1000;
 pub async fn run([atoll, postgres]: [&Server; 2], options: &Options<'_>) -> Result<Table, BenchError> {
     for server in [atoll, postgres] {
         server.target.connect().await?.query(TABLE).await?;
-        pgbench::settle(server).await?;
+        pgbench::vacuum_and_checkpoint(server).await?;
     }
     let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
     let (port, url) = (listener.local_addr()?.port(), postgres.url(postgres.database()));
     // The thread ends with the process. If the service fails, the requests to it fail.
     std::thread::spawn(move || {
-        tokio::runtime::Runtime::new().map(|runtime| runtime.block_on(program(listener, &url)).is_ok())
+        tokio::runtime::Runtime::new().map(|runtime| runtime.block_on(run_baseline_service(listener, &url)).is_ok())
     });
     let header = ["request", "endpoint, µs", "POST /query, µs", "axum and PostgreSQL, µs", "time ratio"];
     let mut table = Table::new("Endpoints", &header);
@@ -50,18 +50,18 @@ pub async fn run([atoll, postgres]: [&Server; 2], options: &Options<'_>) -> Resu
         let endpoint = format!("CREATE ENDPOINT GET '/{at}/{{n}}' AS {}", query.replace("$1", ":n"));
         atoll.target.connect().await?.query(&endpoint).await?;
         let mut micros = [vec![], vec![], vec![]];
-        for way in (0..micros.len()).cycle().take(micros.len() * options.rounds as usize) {
-            let mut http = Http::connect(if way == 2 { port } else { atoll.http_port }).await?;
+        for variant in (0..micros.len()).cycle().take(micros.len() * options.rounds as usize) {
+            let mut http = Http::connect(if variant == 2 { port } else { atoll.http_port }).await?;
             let (began, mut requests) = (Instant::now(), 0u32);
             while began.elapsed() < Duration::from_secs(options.seconds.into()) {
                 let n = requests % 1000;
-                match way {
+                match variant {
                     1 => http.post("/query", &json!({"query": query, "params": [n]})).await?,
                     _ => http.get(&format!("/{at}/{n}")).await?,
                 };
                 requests += 1;
             }
-            micros[way].push(began.elapsed().as_secs_f64() * 1e6 / f64::from(requests));
+            micros[variant].push(began.elapsed().as_secs_f64() * 1e6 / f64::from(requests));
         }
         let micros = micros.map(|rounds| median(&rounds));
         table.row(
@@ -97,18 +97,18 @@ async fn delays(atoll: &Server) -> Result<Vec<f64>, BenchError> {
 }
 
 /// Runs a hand-written HTTP service that is equivalent to the endpoints.
-async fn program(listener: std::net::TcpListener, url: &str) -> Result<(), Box<dyn std::error::Error>> {
+async fn run_baseline_service(listener: std::net::TcpListener, url: &str) -> Result<(), Box<dyn std::error::Error>> {
     let (client, connection) = tokio_postgres::connect(url, tokio_postgres::NoTls).await?;
     tokio::spawn(connection);
     let (client, mut router) = (Arc::new(client), axum::Router::new());
     for (at, (_, query)) in QUERIES.iter().enumerate() {
         let (client, statement) = (client.clone(), client.prepare(query).await?);
-        let answer = move |Path(n): Path<i32>| async move {
+        let handler = move |Path(n): Path<i32>| async move {
             let rows = client.query(&statement, &[&n]).await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
             let posts = rows.iter().map(|row| json!({"id": row.get::<_, i32>(0), "content": row.get::<_, &str>(1)}));
             Ok::<_, StatusCode>(axum::Json(posts.collect::<Value>()))
         };
-        router = router.route(&format!("/{at}/{{n}}"), get(answer));
+        router = router.route(&format!("/{at}/{{n}}"), get(handler));
     }
     listener.set_nonblocking(true)?;
     Ok(axum::serve(tokio::net::TcpListener::from_std(listener)?, router).await?)

@@ -14,23 +14,23 @@ use super::servers::Server;
 const EVENTS: u64 = 200_000;
 
 /// Number of events sent individually.
-const SINGLE: u32 = 500;
+const SINGLE_EVENTS: u32 = 500;
 
 const DONE: &str = "DROP TABLE IF EXISTS done; CREATE TABLE done (n bigint PRIMARY KEY)";
 
 /// The usual SQL for dequeuing events from a table. It also works with concurrent consumers.
-const BY_HAND: &str = "WITH taken AS (DELETE FROM events WHERE id IN \
+const DEQUEUE_SQL: &str = "WITH taken AS (DELETE FROM events WHERE id IN \
      (SELECT id FROM events ORDER BY id LIMIT 1000 FOR UPDATE SKIP LOCKED) RETURNING n) \
      INSERT INTO done SELECT n FROM taken";
 
 /// The interval between checks for completion.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs the benchmark.
 pub async fn run([atoll, postgres]: [&Server; 2], rounds: u32) -> Result<Table, BenchError> {
     let (mut seconds, mut delays) = ([vec![], vec![]], vec![]);
     for round in 0..rounds {
-        term::say(format_args!("events: round {} of {rounds}", round + 1));
+        term::eprint_line(format_args!("events: round {} of {rounds}", round + 1));
         let mut client = atoll.target.connect().await?;
         client.query("DROP TOPIC IF EXISTS events CASCADE").await?;
         client.query(DONE).await?;
@@ -39,10 +39,10 @@ pub async fn run([atoll, postgres]: [&Server; 2], rounds: u32) -> Result<Table, 
         client.query("CREATE CONSUMER done ON events AS INSERT INTO done SELECT n FROM events").await?;
         let began = Instant::now();
         while number(&mut client, "SELECT count(*) FROM done").await? < EVENTS {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         seconds[0].push(began.elapsed().as_secs_f64());
-        for n in EVENTS + 1..=EVENTS + u64::from(SINGLE) {
+        for n in EVENTS + 1..=EVENTS + u64::from(SINGLE_EVENTS) {
             let began = Instant::now();
             client.query(&format!("INSERT INTO events VALUES ({n})")).await?;
             while number(&mut client, &format!("SELECT count(*) FROM done WHERE n = {n}")).await? == 0 {}
@@ -57,7 +57,7 @@ pub async fn run([atoll, postgres]: [&Server; 2], rounds: u32) -> Result<Table, 
         client.query(&format!("INSERT INTO events (n) SELECT generate_series(1, {EVENTS})")).await?;
         client.query("VACUUM ANALYZE events").await?;
         let began = Instant::now();
-        while client.query(BY_HAND).await?.affected() > 0 {}
+        while client.query(DEQUEUE_SQL).await?.affected() > 0 {}
         seconds[1].push(began.elapsed().as_secs_f64());
         client.close().await;
     }
@@ -85,5 +85,5 @@ pub async fn run([atoll, postgres]: [&Server; 2], rounds: u32) -> Result<Table, 
 pub async fn number(client: &mut Client, query: &str) -> Result<u64, BenchError> {
     let found = client.query(query).await?;
     let text = found.rows.first().and_then(|row| row.get(0)).unwrap_or_default().into_owned();
-    text.parse().map_err(|_| BenchError::Wrong(format!("{query} returned {text:?}, expected a number")))
+    text.parse().map_err(|_| BenchError::Unexpected(format!("{query} returned {text:?}, expected a number")))
 }

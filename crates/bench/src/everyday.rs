@@ -36,7 +36,7 @@ const QUERIES: [(&str, &str); 4] = [
 ];
 
 /// The pgbench query modes, which determine whether a statement is parsed and planned each time.
-const WAYS: [(&str, &str); 2] = [("sent as text", "simple"), ("prepared", "prepared")];
+const QUERY_MODES: [(&str, &str); 2] = [("sent as text", "simple"), ("prepared", "prepared")];
 
 /// Runs the benchmark.
 pub async fn run(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, BenchError> {
@@ -44,7 +44,7 @@ pub async fn run(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, 
         let mut client = server.target.connect().await?;
         client.query(TABLES).await?;
         client.close().await;
-        pgbench::settle(server).await?;
+        pgbench::vacuum_and_checkpoint(server).await?;
     }
     let scripts = tempfile::tempdir()?;
     let mut named: Vec<(String, [String; 8])> = vec![];
@@ -52,9 +52,9 @@ pub async fn run(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, 
         let script = scripts.path().join(format!("{at}.sql"));
         std::fs::write(&script, format!("\\set n random(1, 1000)\n{query};\n"))?;
         let script = script.to_string_lossy();
-        for (way, mode) in WAYS {
+        for (label, mode) in QUERY_MODES {
             let arguments = ["-M", mode, "-c", "1", "-j", "1", "-f", &*script].map(str::to_owned);
-            named.push((format!("{name}, {way}"), arguments));
+            named.push((format!("{name}, {label}"), arguments));
         }
     }
     let arguments: Vec<Vec<&str>> = named.iter().map(|(_, all)| all.iter().map(String::as_str).collect()).collect();

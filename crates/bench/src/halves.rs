@@ -11,7 +11,7 @@ use std::thread::scope;
 use atoll_cli::term;
 
 use super::BenchError;
-use super::pgbench::{Options, once};
+use super::pgbench::{Options, run_pgbench};
 use super::report::{Table, median};
 use super::servers::Server;
 
@@ -22,7 +22,7 @@ UPDATE pgbench_accounts SET abalance = abalance + :delta WHERE aid = :aid;
 SELECT abalance FROM pgbench_accounts WHERE aid = :aid;
 ";
 
-const THE_REST: &str = "\\set bid random(1, :scale)
+const OTHER_TABLES: &str = "\\set bid random(1, :scale)
 \\set tid random(1, 10 * :scale)
 \\set aid random(1, 100000 * :scale)
 \\set delta random(-5000, 5000)
@@ -40,13 +40,13 @@ const ONE_PHASE: &str = "COMMIT;
 ";
 
 /// The script for the first server, followed by the two variants for the second.
-const TEXTS: [[&str; 2]; 3] = [[ACCOUNTS, TWO_PHASES], [THE_REST, TWO_PHASES], [THE_REST, ONE_PHASE]];
+const SCRIPTS: [[&str; 2]; 3] = [[ACCOUNTS, TWO_PHASES], [OTHER_TABLES, TWO_PHASES], [OTHER_TABLES, ONE_PHASE]];
 
 /// Runs the benchmark. Both servers must have all tables.
 pub fn measure(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, BenchError> {
     let directory = tempfile::TempDir::with_prefix("atoll-bench-halves-")?;
     let scripts: [PathBuf; 3] = std::array::from_fn(|at| directory.path().join(format!("{at}.sql")));
-    for (path, text) in scripts.iter().zip(TEXTS) {
+    for (path, text) in scripts.iter().zip(SCRIPTS) {
         std::fs::write(path, text.concat())?;
     }
     // PREPARE TRANSACTION needs its name in the statement text, so use the simple query protocol.
@@ -55,12 +55,12 @@ pub fn measure(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, Be
     let half = |server: usize, script: usize| {
         let script = scripts[script].to_string_lossy();
         let arguments = [&usual[..], &["-s", &scale, "-f", &script]].concat();
-        once(servers[server], options.bin, &arguments, options.seconds).map(|figures| figures.tps)
+        run_pgbench(servers[server], options.bin, &arguments, options.seconds).map(|result| result.tps)
     };
     let mut measured = [Vec::new(), Vec::new(), Vec::new()];
     for round in 1..=options.rounds {
-        term::say(format_args!("pgbench alone: round {round} of {}", options.rounds));
-        measured[0].push(once(servers[0], options.bin, &usual, options.seconds)?.tps);
+        term::eprint_line(format_args!("pgbench alone: round {round} of {}", options.rounds));
+        measured[0].push(run_pgbench(servers[0], options.bin, &usual, options.seconds)?.tps);
         for (rest, measured) in (1..).zip(&mut measured[1..]) {
             let [accounts, rest] = scope(|scope| {
                 let running = [(0, 0), (1, rest)].map(|(server, script)| scope.spawn(move || half(server, script)));

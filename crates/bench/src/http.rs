@@ -6,7 +6,7 @@ use hyper::Request;
 use hyper::http::request::Builder;
 use hyper::http::response::Parts;
 
-use super::{BenchError, wrong};
+use super::{BenchError, unexpected};
 
 /// The value of the `Host` header.
 pub const HOST: &str = "127.0.0.1";
@@ -20,11 +20,11 @@ impl Http {
     }
 
     pub async fn get(&mut self, path: &str) -> Result<Bytes, BenchError> {
-        self.ask(Request::get(path), String::new()).await
+        self.request_ok(Request::get(path), String::new()).await
     }
 
     pub async fn post(&mut self, path: &str, body: &serde_json::Value) -> Result<Bytes, BenchError> {
-        self.ask(Request::post(path).header("content-type", "application/json"), body.to_string()).await
+        self.request_ok(Request::post(path).header("content-type", "application/json"), body.to_string()).await
     }
 
     /// Sends a request and returns the response, regardless of its status.
@@ -32,12 +32,12 @@ impl Http {
         Ok(self.0.request(head.header("host", HOST), Body::full(body), usize::MAX).await?.into_parts())
     }
 
-    async fn ask(&mut self, head: Builder, body: String) -> Result<Bytes, BenchError> {
+    async fn request_ok(&mut self, head: Builder, body: String) -> Result<Bytes, BenchError> {
         let (head, body) = self.send(head, body).await?;
         if head.status.is_success() {
             Ok(body)
         } else {
-            Err(wrong(format!("{}: {}", head.status, body.escape_ascii())))
+            Err(unexpected(format!("{}: {}", head.status, body.escape_ascii())))
         }
     }
 }

@@ -39,7 +39,7 @@ struct Event<'a> {
 
 impl From<KafkaError> for BenchError {
     fn from(error: KafkaError) -> Self {
-        BenchError::Wrong(error.to_string())
+        BenchError::Unexpected(error.to_string())
     }
 }
 
@@ -52,26 +52,28 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     fill(&config)?;
     let (atoll, postgres) =
         (Server::atoll().await?, Server::postgres(Some(options.bin), &["max_prepared_transactions=16"]).await?);
-    let (mut ours, mut theirs) = (atoll.target.connect().await?, postgres.target.connect().await?);
-    ours.query(&format!("CREATE SITE bus ENGINE kafka OPTIONS (url 'kafka://{}')", kafka.bootstrap_servers())).await?;
-    ours.query(&format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url("postgres"))).await?;
-    ours.query("CREATE TOPIC posts (n bigint, author text, content text) TABLESPACE bus").await?;
+    let (mut atoll_client, mut postgres_client) = (atoll.target.connect().await?, postgres.target.connect().await?);
+    atoll_client
+        .query(&format!("CREATE SITE bus ENGINE kafka OPTIONS (url 'kafka://{}')", kafka.bootstrap_servers()))
+        .await?;
+    atoll_client.query(&format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url("postgres"))).await?;
+    atoll_client.query("CREATE TOPIC posts (n bigint, author text, content text) TABLESPACE bus").await?;
     let (mut seconds, mut processor) = ([vec![], vec![]], [vec![], vec![]]);
     for round in 0..options.rounds {
-        term::say(format_args!("kafka: round {} of {}", round + 1, options.rounds));
+        term::eprint_line(format_args!("kafka: round {} of {}", round + 1, options.rounds));
         for (at, process) in [atoll.process(), Some(std::process::id())].into_iter().enumerate() {
-            theirs.query("CHECKPOINT").await?;
-            let client = if at == 0 { &mut ours } else { &mut theirs };
+            postgres_client.query("CHECKPOINT").await?;
+            let client = if at == 0 { &mut atoll_client } else { &mut postgres_client };
             let (began, used) = (Instant::now(), processor_seconds(process));
             if at == 0 {
-                by_atoll(client).await?
+                consume_with_atoll(client).await?
             } else {
-                by_hand(&config, client).await?
+                consume_by_hand(&config, client).await?
             }
             seconds[at].push(began.elapsed().as_secs_f64());
             processor[at].push(processor_seconds(process) - used);
             if number(client, "SELECT count(*) FROM done").await? != EVENTS {
-                return Err(BenchError::Wrong("events are missing".into()));
+                return Err(BenchError::Unexpected("events are missing".into()));
             }
             client.query("DROP TABLE IF EXISTS done, offsets CASCADE").await?;
         }
@@ -104,7 +106,7 @@ fn fill(config: &ClientConfig) -> Result<(), KafkaError> {
     Ok(())
 }
 
-async fn by_atoll(client: &mut Client) -> Result<(), BenchError> {
+async fn consume_with_atoll(client: &mut Client) -> Result<(), BenchError> {
     client.query(&format!("CREATE TABLE done {COLUMNS} WITH (fragments = 1) TABLESPACE pg")).await?;
     client.query("CREATE CONSUMER done ON posts AS INSERT INTO done SELECT n, author, content FROM posts").await?;
     while number(client, "SELECT coalesce(sum(next_offset), 0) FROM atoll.waiting_done").await? < EVENTS {
@@ -113,7 +115,7 @@ async fn by_atoll(client: &mut Client) -> Result<(), BenchError> {
     Ok(())
 }
 
-async fn by_hand(config: &ClientConfig, client: &mut Client) -> Result<(), BenchError> {
+async fn consume_by_hand(config: &ClientConfig, client: &mut Client) -> Result<(), BenchError> {
     client
         .query(&format!("CREATE TABLE done {COLUMNS}; CREATE TABLE offsets AS SELECT '{{}}'::bigint[] AS next"))
         .await?;
@@ -129,7 +131,7 @@ async fn by_hand(config: &ClientConfig, client: &mut Client) -> Result<(), Bench
         for message in consumer.iter().take(BATCH as usize) {
             let message = message?;
             let event = serde_json::from_slice(message.payload().unwrap_or_default());
-            let Event { n, author, content } = event.map_err(|error| BenchError::Wrong(error.to_string()))?;
+            let Event { n, author, content } = event.map_err(|error| BenchError::Unexpected(error.to_string()))?;
             // Writing to a string cannot fail.
             let _ = writeln!(lines, "{n}\t{author}\t{content}");
             offsets[message.partition() as usize] = message.offset() + 1;

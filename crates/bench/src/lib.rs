@@ -12,13 +12,13 @@ mod halves;
 mod http;
 mod kafka;
 mod leaderless;
+mod local_cluster;
 mod nodes;
 mod pgbench;
 mod quorum;
 mod report;
 mod servers;
 mod sites;
-mod three;
 mod tpcb;
 mod tpch;
 mod watching;
@@ -39,7 +39,7 @@ pub use servers::Server;
 pub struct BenchArgs {
     /// The benchmark to run
     #[arg(value_enum)]
-    what: What,
+    what: Benchmark,
     /// Number of rounds per measurement
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -85,7 +85,7 @@ const NOT_OPTIMIZED: &str = "Warning: this is not an optimized build, so these r
 
 /// A benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum What {
+enum Benchmark {
     /// All benchmarks
     All,
     /// Point reads and TPC-B with PostgreSQL's own pgbench
@@ -136,11 +136,11 @@ pub enum BenchError {
     Io(#[from] io::Error),
     /// A server behaved unexpectedly.
     #[error("{0}")]
-    Wrong(String),
+    Unexpected(String),
 }
 
-fn wrong(error: impl ToString) -> BenchError {
-    BenchError::Wrong(error.to_string())
+fn unexpected(error: impl ToString) -> BenchError {
+    BenchError::Unexpected(error.to_string())
 }
 
 /// Runs the benchmarks.
@@ -152,7 +152,7 @@ pub fn run(args: BenchArgs, host: Host) -> LocalBoxFuture<'static, ExitCode> {
             Ok(true) => ExitCode::SUCCESS,
             Ok(false) => ExitCode::FAILURE,
             Err(error) => {
-                term::fail(error);
+                term::eprint_error(error);
                 ExitCode::FAILURE
             }
         }
@@ -163,7 +163,7 @@ pub fn run(args: BenchArgs, host: Host) -> LocalBoxFuture<'static, ExitCode> {
 async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
     use std::io::Write;
     if !host.is_optimized {
-        term::say(NOT_OPTIMIZED);
+        term::eprint_line(NOT_OPTIMIZED);
     }
     let bin = servers::postgres_bin(args.pg_bin.as_deref())?;
     let atoll = Server::atoll().await?;
@@ -194,23 +194,23 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
         memory: host.memory,
     };
     // Continue after a failure, so that the other benchmarks still produce results.
-    let mut all_well = true;
-    for what in What::value_variants().iter().copied().filter(|what| *what != What::All) {
-        if args.what != what && args.what != What::All {
+    let mut all_ok = true;
+    for benchmark in Benchmark::value_variants().iter().copied().filter(|benchmark| *benchmark != Benchmark::All) {
+        if args.what != benchmark && args.what != Benchmark::All {
             continue;
         }
-        let tables = match what {
-            What::Pgbench => pgbench::run(both, &pgbench).await.map(|table| vec![table]),
-            What::Everyday => everyday::run(both, &pgbench).await.map(|table| vec![table]),
-            What::Copy => copy::run(both, "", args.copy_scale, args.rounds).await.map(|table| vec![table]),
-            What::Events => events::run(both, args.rounds).await.map(|table| vec![table]),
-            What::Kafka => kafka::run(&pgbench).await.map(|table| vec![table]),
-            What::Endpoints => endpoints::run(both, &pgbench).await.map(|table| vec![table]),
-            What::Watching => watching::run(&pgbench).await.map(|table| vec![table]),
-            What::Sites => sites::run(&pgbench, args.copy_scale).await,
-            What::Nodes => nodes::run(&atoll, &pgbench).await.map(Vec::from),
-            What::Quorum => quorum::run(&pgbench, &args.etcd).await,
-            What::Leaderless => leaderless::run(&pgbench, &args.garage, args.outage_seconds).await,
+        let tables = match benchmark {
+            Benchmark::Pgbench => pgbench::run(both, &pgbench).await.map(|table| vec![table]),
+            Benchmark::Everyday => everyday::run(both, &pgbench).await.map(|table| vec![table]),
+            Benchmark::Copy => copy::run(both, "", args.copy_scale, args.rounds).await.map(|table| vec![table]),
+            Benchmark::Events => events::run(both, args.rounds).await.map(|table| vec![table]),
+            Benchmark::Kafka => kafka::run(&pgbench).await.map(|table| vec![table]),
+            Benchmark::Endpoints => endpoints::run(both, &pgbench).await.map(|table| vec![table]),
+            Benchmark::Watching => watching::run(&pgbench).await.map(|table| vec![table]),
+            Benchmark::Sites => sites::run(&pgbench, args.copy_scale).await,
+            Benchmark::Nodes => nodes::run(&atoll, &pgbench).await.map(Vec::from),
+            Benchmark::Quorum => quorum::run(&pgbench, &args.etcd).await,
+            Benchmark::Leaderless => leaderless::run(&pgbench, &args.garage, args.outage_seconds).await,
             _ => tpch::run(both, args.tpch_scale, args.rounds).await.map(|table| vec![table]),
         };
         match tables {
@@ -220,10 +220,10 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
                 }
             }
             Err(error) => {
-                term::fail(format_args!("{what:?}: {error}"));
-                all_well = false;
+                term::eprint_error(format_args!("{benchmark:?}: {error}"));
+                all_ok = false;
             }
         }
     }
-    Ok(all_well)
+    Ok(all_ok)
 }

@@ -6,10 +6,10 @@
 use atoll_cli::term;
 
 use super::BenchError;
-use super::pgbench::{Layout, Options, POINT_READS, fill, once};
+use super::local_cluster;
+use super::pgbench::{Layout, Options, POINT_READS, fill, run_pgbench};
 use super::report::{Table, median};
 use super::servers::Server;
-use super::three;
 
 /// Rows per node.
 const ROWS: u32 = 100_000;
@@ -18,31 +18,34 @@ const ROWS: u32 = 100_000;
 const WRITES: &str = "\\set id random(:first, :first + 99999)\nUPDATE counters SET n = n + 1 WHERE id = :id;\n";
 
 /// Runs the cluster benchmarks.
-pub async fn run(alone: &Server, options: &Options<'_>) -> Result<[Table; 2], BenchError> {
-    let nodes = three::nodes(options.memory).await?;
-    Ok([reads(alone, &nodes, options).await?, writes(alone, &nodes, options).await?])
+pub async fn run(standalone: &Server, options: &Options<'_>) -> Result<[Table; 2], BenchError> {
+    let nodes = local_cluster::nodes(options.memory).await?;
+    Ok([reads(standalone, &nodes, options).await?, writes(standalone, &nodes, options).await?])
 }
 
 /// Returns a handle to a cluster node, with its name in the report.
-fn at(nodes: &[Server], name: &'static str, node: usize) -> Server {
+fn named_node(nodes: &[Server], name: &'static str, node: usize) -> Server {
     Server::running(name, nodes[node].target.clone(), nodes[node].port)
 }
 
-async fn reads(alone: &Server, nodes: &[Server], options: &Options<'_>) -> Result<Table, BenchError> {
-    let all = [at(nodes, "the node that stores the row", 1), at(nodes, "another node", 2)];
-    fill(alone, Layout::default(), options.scale).await?;
+async fn reads(standalone: &Server, nodes: &[Server], options: &Options<'_>) -> Result<Table, BenchError> {
+    let all = [named_node(nodes, "the node that stores the row", 1), named_node(nodes, "another node", 2)];
+    fill(standalone, Layout::default(), options.scale).await?;
     fill(&all[0], Layout::all("WITH (sites = 'node2')"), options.scale).await?;
     let mut measured = [Vec::new(), Vec::new(), Vec::new()];
     for round in 1..=options.rounds {
-        for (server, measured) in [alone, &all[0], &all[1]].into_iter().zip(&mut measured) {
-            term::say(format_args!("pgbench, point reads: round {round} of {}, {}", options.rounds, server.name));
-            measured.push(once(server, options.bin, POINT_READS, options.seconds)?.tps);
+        for (server, measured) in [standalone, &all[0], &all[1]].into_iter().zip(&mut measured) {
+            term::eprint_line(format_args!(
+                "pgbench, point reads: round {round} of {}, {}",
+                options.rounds, server.name
+            ));
+            measured.push(run_pgbench(server, options.bin, POINT_READS, options.seconds)?.tps);
         }
     }
-    let [by_itself, owner, other] = measured.map(|tps| median(&tps));
+    let [standalone_tps, owner, other] = measured.map(|tps| median(&tps));
     let title = format!("Point reads through the nodes of a cluster, pgbench scale {}", options.scale);
-    let figures = [("standalone server", by_itself), (all[0].name, owner), (all[1].name, other)];
-    let mut table = Table::throughputs(title, "connected to", &figures);
+    let results = [("standalone server", standalone_tps), (all[0].name, owner), (all[1].name, other)];
+    let mut table = Table::throughputs(title, "connected to", &results);
     table.note(format!(
         "Median of {} alternating rounds of {} s: select only, prepared, 8 clients. Higher is better.",
         options.rounds, options.seconds
@@ -51,8 +54,8 @@ async fn reads(alone: &Server, nodes: &[Server], options: &Options<'_>) -> Resul
 }
 
 /// Measures three groups of three clients. In the cluster, each group writes rows that are local to its node.
-async fn writes(alone: &Server, nodes: &[Server], options: &Options<'_>) -> Result<Table, BenchError> {
-    let three = [at(nodes, "node 1", 0), at(nodes, "node 2", 1), at(nodes, "node 3", 2)];
+async fn writes(standalone: &Server, nodes: &[Server], options: &Options<'_>) -> Result<Table, BenchError> {
+    let three = [named_node(nodes, "node 1", 0), named_node(nodes, "node 2", 1), named_node(nodes, "node 3", 2)];
     let script = tempfile::Builder::new().suffix(".sql").tempfile()?;
     std::fs::write(script.path(), WRITES)?;
     let columns = "(id int PRIMARY KEY, n bigint NOT NULL)";
@@ -64,7 +67,9 @@ async fn writes(alone: &Server, nodes: &[Server], options: &Options<'_>) -> Resu
             .push(format!("CREATE TABLE counters_{at} PARTITION OF counters FOR VALUES {bounds} TABLESPACE {site}"));
     }
     let fill = format!("INSERT INTO counters SELECT g, 0 FROM generate_series(0, {}) g", 3 * ROWS - 1);
-    for (server, statements) in [(alone, vec![format!("CREATE TABLE counters {columns}")]), (&three[0], statements)] {
+    for (server, statements) in
+        [(standalone, vec![format!("CREATE TABLE counters {columns}")]), (&three[0], statements)]
+    {
         let mut client = server.target.connect().await?;
         for statement in statements.iter().chain([&fill]) {
             client.query(statement).await?;
@@ -76,7 +81,7 @@ async fn writes(alone: &Server, nodes: &[Server], options: &Options<'_>) -> Resu
         let one = |at: usize| {
             let first = format!("first={}", at as u32 * ROWS);
             let arguments = ["-M", "prepared", "-c", "3", "-j", "1", "-f", &script, "-D", &first];
-            once(servers[at], options.bin, &arguments, options.seconds).map(|figures| figures.tps)
+            run_pgbench(servers[at], options.bin, &arguments, options.seconds).map(|results| results.tps)
         };
         std::thread::scope(|scope| {
             let running = [0, 1, 2].map(|at| scope.spawn(move || one(at)));
@@ -88,13 +93,13 @@ async fn writes(alone: &Server, nodes: &[Server], options: &Options<'_>) -> Resu
     };
     let mut measured = [Vec::new(), Vec::new()];
     for round in 1..=options.rounds {
-        term::say(format_args!("pgbench, writes of disjoint keys: round {round} of {}", options.rounds));
-        measured[0].push(together([alone; 3])?);
+        term::eprint_line(format_args!("pgbench, writes of disjoint keys: round {round} of {}", options.rounds));
+        measured[0].push(together([standalone; 3])?);
         measured[1].push(together([&three[0], &three[1], &three[2]])?);
     }
-    let [by_itself, cluster] = measured.map(|tps| median(&tps));
-    let figures = [("standalone server", by_itself), ("three nodes", cluster)];
-    let mut table = Table::throughputs("Writes of disjoint keys", "server", &figures);
+    let [standalone_tps, cluster] = measured.map(|tps| median(&tps));
+    let results = [("standalone server", standalone_tps), ("three nodes", cluster)];
+    let mut table = Table::throughputs("Writes of disjoint keys", "server", &results);
     table.note(format!(
         "Median of {} alternating rounds of {} s: prepared single-row updates by key, nine clients. \
 In the cluster, each node has three clients that update its local rows.",

@@ -18,7 +18,7 @@ const OTHER_TABLES: [&str; 3] = [
     "CREATE TABLE pgbench_history (tid int, bid int, aid int, delta int, mtime timestamp, filler text)",
 ];
 
-const NO_TABLES: &str = "DROP TABLE IF EXISTS pgbench_branches, pgbench_tellers, pgbench_accounts, pgbench_history";
+const DROP_TABLES: &str = "DROP TABLE IF EXISTS pgbench_branches, pgbench_tellers, pgbench_accounts, pgbench_history";
 
 const TELLERS: u32 = 10;
 const ACCOUNTS: u32 = 100_000;
@@ -119,12 +119,13 @@ pub fn measure(
         let mut measured = [Vec::new(), Vec::new()];
         for round in 0..rounds {
             for (i, server) in servers.iter().enumerate() {
-                term::say(format_args!("pgbench {name}: round {} of {rounds}, {}", round + 1, server.name));
-                measured[i].push(once(server, bin, arguments, seconds)?);
+                term::eprint_line(format_args!("pgbench {name}: round {} of {rounds}, {}", round + 1, server.name));
+                measured[i].push(run_pgbench(server, bin, arguments, seconds)?);
             }
         }
-        let middle = |i: usize, pick: fn(&Figures) -> f64| median(&measured[i].iter().map(pick).collect::<Vec<_>>());
-        let [tps, latency] = [|f: &Figures| f.tps, |f: &Figures| f.latency_ms];
+        let middle =
+            |i: usize, pick: fn(&PgbenchResult) -> f64| median(&measured[i].iter().map(pick).collect::<Vec<_>>());
+        let [tps, latency] = [|f: &PgbenchResult| f.tps, |f: &PgbenchResult| f.latency_ms];
         table.row([
             name.to_owned(),
             format!("{:.0}", middle(0, tps)),
@@ -148,9 +149,9 @@ pub async fn fill(server: &Server, layout: Layout<'_>, scale: u32) -> Result<(),
 
 /// Like [`fill`], with the given CREATE TABLE statements.
 pub async fn fill_tables(server: &Server, tables: &[String], scale: u32) -> Result<(), BenchError> {
-    term::say(format_args!("pgbench: loading {}", server.name));
+    term::eprint_line(format_args!("pgbench: loading {}", server.name));
     let mut client = server.target.connect().await?;
-    client.query(NO_TABLES).await?;
+    client.query(DROP_TABLES).await?;
     for statement in tables {
         client.query(statement).await?;
     }
@@ -171,13 +172,13 @@ pub async fn fill_tables(server: &Server, tables: &[String], scale: u32) -> Resu
         client.copy_data(&data).await?;
         client.copy_end().await?;
     }
-    settle(server).await?;
+    vacuum_and_checkpoint(server).await?;
     client.close().await;
     Ok(())
 }
 
 /// Runs maintenance after a load. Server errors are ignored, because Atoll may not support every statement.
-pub async fn settle(server: &Server) -> Result<(), BenchError> {
+pub async fn vacuum_and_checkpoint(server: &Server) -> Result<(), BenchError> {
     let mut client = server.target.connect().await?;
     for statement in ["VACUUM ANALYZE", "ANALYZE", "CHECKPOINT"] {
         match client.query(statement).await {
@@ -191,14 +192,14 @@ pub async fn settle(server: &Server) -> Result<(), BenchError> {
 
 /// The results of one pgbench run.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Figures {
+pub struct PgbenchResult {
     /// Transactions per second.
     pub tps: f64,
     latency_ms: f64,
 }
 
 /// Runs pgbench once.
-pub fn once(server: &Server, bin: &Path, arguments: &[&str], seconds: u32) -> Result<Figures, BenchError> {
+pub fn run_pgbench(server: &Server, bin: &Path, arguments: &[&str], seconds: u32) -> Result<PgbenchResult, BenchError> {
     let output = Command::new(bin.join("pgbench"))
         .args(["-n", "-T", &seconds.to_string(), "-h", "127.0.0.1", "-U", "atoll"])
         .args(["-p", &server.port.to_string()])
@@ -212,18 +213,18 @@ pub fn once(server: &Server, bin: &Path, arguments: &[&str], seconds: u32) -> Re
     })
 }
 
-fn parse(text: &str) -> Option<Figures> {
+fn parse(text: &str) -> Option<PgbenchResult> {
     let value =
         |prefix: &str| text.lines().find_map(|l| l.strip_prefix(prefix))?.split_ascii_whitespace().next()?.parse().ok();
-    Some(Figures { tps: value("tps = ")?, latency_ms: value("latency average = ")? })
+    Some(PgbenchResult { tps: value("tps = ")?, latency_ms: value("latency average = ")? })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Figures, parse, tables_by_branch};
+    use super::{PgbenchResult, parse, tables_by_branch};
 
     #[test]
-    fn what_belongs_to_a_branch_lies_together() {
+    fn colocates_rows_of_a_branch() {
         let tables = tables_by_branch(&["a", "b"], 5).join(";");
         for (table, from) in [("accounts", 200_001), ("branches", 3), ("tellers", 21), ("history", 3)] {
             let first =
@@ -235,10 +236,10 @@ mod tests {
     }
 
     #[test]
-    fn the_figures_are_found() {
+    fn parses_pgbench_output() {
         let text = "number of failed transactions: 0 (0.000%)\nlatency average = 0.101 ms\n\
                     initial connection time = 9 ms\ntps = 78946.1 (without initial connection time)\n";
-        assert_eq!(parse(text), Some(Figures { tps: 78946.1, latency_ms: 0.101 }));
+        assert_eq!(parse(text), Some(PgbenchResult { tps: 78946.1, latency_ms: 0.101 }));
         assert_eq!(parse("nothing"), None);
     }
 }

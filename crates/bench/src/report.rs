@@ -18,8 +18,8 @@ impl Table {
 
     /// Creates a table of throughputs, each with its ratio to the first. The second argument is the header of the name
     /// column.
-    pub fn throughputs(title: impl Into<String>, what: &'static str, all: &[(&str, f64)]) -> Self {
-        let mut table = Self::new(title, &[what, "tps", "ratio"]);
+    pub fn throughputs(title: impl Into<String>, name_header: &'static str, all: &[(&str, f64)]) -> Self {
+        let mut table = Self::new(title, &[name_header, "tps", "ratio"]);
         let first = all.first().map_or(f64::NAN, |(_, tps)| *tps);
         for (name, tps) in all {
             table.row([(*name).to_owned(), format!("{tps:.0}"), ratio(*tps, first)]);
@@ -28,12 +28,12 @@ impl Table {
     }
 
     /// Replaces the title.
-    pub fn called(self, title: impl Into<String>) -> Self {
+    pub fn with_title(self, title: impl Into<String>) -> Self {
         Self { title: title.into(), ..self }
     }
 
     /// Appends the rows of a table with the same header.
-    pub fn and(mut self, other: Self) -> Self {
+    pub fn concat(mut self, other: Self) -> Self {
         self.rows.extend(other.rows);
         self
     }
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tables_and_medians() {
+    fn formats_tables_medians_and_ratios() {
         let mut table = Table::new("T", &["what", "a", "b"]);
         table.row(["x".into(), "1".into(), "2".into()]);
         assert_eq!(table.markdown(), "## T\n\n| what | a | b |\n|---|---:|---:|\n| x | 1 | 2 |\n");

@@ -59,7 +59,7 @@ impl Process {
     }
 
     /// Restarts the process if it has exited.
-    pub fn revive(&mut self) -> io::Result<()> {
+    pub fn restart_if_exited(&mut self) -> io::Result<()> {
         if self.child.try_wait()?.is_some() {
             self.child = self.command.spawn()?;
         }
@@ -86,7 +86,7 @@ pub enum ServerError {
     },
     /// The server did not accept connections in time.
     #[error("{name} did not respond within {} s: {source}", START_TIMEOUT.as_secs())]
-    Silent {
+    StartTimeout {
         /// The server name.
         name: &'static str,
         /// The error of the last connection attempt.
@@ -136,12 +136,12 @@ impl Server {
             command
         };
         let cluster = data.path().join("data");
-        let made = as_user("initdb")
+        let init = as_user("initdb")
             .args(["-D".as_ref(), cluster.as_os_str()])
             .args(["-U", "atoll", "-A", "trust", "--locale=C", "-E", "UTF8"])
             .output()?;
-        if !made.status.success() {
-            let output = String::from_utf8_lossy(&made.stderr).into_owned();
+        if !init.status.success() {
+            let output = String::from_utf8_lossy(&init.stderr).into_owned();
             return Err(ServerError::Program { program: "initdb".into(), output });
         }
         let port = free_port()?;
@@ -171,15 +171,15 @@ impl Server {
         let target = Target::parse(&format!("postgres://atoll@127.0.0.1:{port}/{database}"))?;
         // SIGINT requests a fast shutdown in PostgreSQL and a graceful one in Atoll.
         let server = Self { name, target, port, http_port: 0, process: Some(Process::start(command, "-INT", data)?) };
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
             match server.target.connect().await {
                 Ok(client) => {
                     client.close().await;
                     return Ok(server);
                 }
-                Err(source) if began.elapsed() > START_TIMEOUT => {
-                    return Err(ServerError::Silent { name, source });
+                Err(source) if started.elapsed() > START_TIMEOUT => {
+                    return Err(ServerError::StartTimeout { name, source });
                 }
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             }
@@ -217,9 +217,9 @@ impl Drop for Process {
         if !matches!(child.try_wait(), Ok(None)) {
             return;
         }
-        let asked = Command::new("kill").args([self.signal, &child.id().to_string()]).status();
-        let began = Instant::now();
-        while asked.is_ok() && began.elapsed() < STOP_TIMEOUT {
+        let signalled = Command::new("kill").args([self.signal, &child.id().to_string()]).status();
+        let started = Instant::now();
+        while signalled.is_ok() && started.elapsed() < STOP_TIMEOUT {
             if !matches!(child.try_wait(), Ok(None)) {
                 return;
             }

@@ -12,7 +12,7 @@ use atoll_cli::term;
 use super::BenchError;
 use super::copy;
 use super::halves;
-use super::pgbench::{self, Layout, Options, settle};
+use super::pgbench::{self, Layout, Options, vacuum_and_checkpoint};
 use super::report::{Table, median, ratio};
 use super::servers::Server;
 use super::tpcb;
@@ -85,7 +85,7 @@ pub async fn run(options: &Options<'_>, scale: f64) -> Result<Vec<Table>, BenchE
         transactions,
         by_layout,
         bound,
-        copies.called("COPY into two PostgreSQL servers vs. one"),
+        copies.with_title("COPY into two PostgreSQL servers vs. one"),
     ])
 }
 
@@ -108,7 +108,7 @@ async fn compare(
 ) -> Result<Table, BenchError> {
     let mut client = atoll.target.connect().await?;
     for table in News::ALL {
-        term::say(format_args!("sites: loading {}", table.name()));
+        term::eprint_line(format_args!("sites: loading {}", table.name()));
         client.copy_start(&table.copy_statement()).await?;
         for batch in table.batches(scale) {
             client.copy_data(&batch.data).await?;
@@ -116,7 +116,7 @@ async fn compare(
         client.copy_end().await?;
     }
     vacuum(sites).await?;
-    settle(a).await?;
+    vacuum_and_checkpoint(a).await?;
     let mut clients = vec![("Atoll", client)];
     for (database, options, settings) in VARIANTS {
         run_all(&mut a.target.connect().await?, &format!("CREATE DATABASE {database}")).await?;
@@ -133,24 +133,24 @@ async fn compare(
         &["query", "Atoll, ms", "postgres_fdw, ms", "speedup", "tuned, ms", "speedup", "results"],
     );
     for (name, sql) in queries() {
-        let mut answers: [Option<QueryResult>; 3] = [None, None, None];
+        let mut results: [Option<QueryResult>; 3] = [None, None, None];
         let mut ms = [Vec::new(), Vec::new(), Vec::new()];
         // Round 0 warms the caches and is not counted.
         for round in 0..=rounds {
-            for (i, (who, client)) in clients.iter_mut().enumerate() {
-                term::say(format_args!("sites: {name}: {who}"));
-                let began = Instant::now();
-                answers[i] = Some(client.query(sql).await?);
+            for (i, (system, client)) in clients.iter_mut().enumerate() {
+                term::eprint_line(format_args!("sites: {name}: {system}"));
+                let started = Instant::now();
+                results[i] = Some(client.query(sql).await?);
                 if round > 0 {
-                    ms[i].push(began.elapsed().as_secs_f64() * 1e3);
+                    ms[i].push(started.elapsed().as_secs_f64() * 1e3);
                 }
             }
         }
-        let [Some(ours), others @ ..] = &answers else {
-            return Err(BenchError::Wrong("no round was run".into()));
+        let [Some(atoll_result), others @ ..] = &results else {
+            return Err(BenchError::Unexpected("no round was run".into()));
         };
         let verdict =
-            others.iter().flatten().find_map(|other| difference(ours, other)).unwrap_or_else(|| "same".into());
+            others.iter().flatten().find_map(|other| difference(atoll_result, other)).unwrap_or_else(|| "same".into());
         let [atoll, plain, tuned] = [0, 1, 2].map(|i| median(&ms[i]));
         let shown = |ms: f64| format!("{ms:.1}");
         table.row([

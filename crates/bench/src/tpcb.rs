@@ -45,5 +45,5 @@ pub async fn measure(both: [&Server; 2], sites: [&Server; 2], options: &Options<
         let title = "TPC-B over two sites, prepared, 8 clients";
         measured.push(pgbench::measure(both, &[(name, arguments)], options, title.to_owned())?);
     }
-    measured.into_iter().reduce(Table::and).ok_or_else(|| BenchError::Wrong("nothing was measured".into()))
+    measured.into_iter().reduce(Table::concat).ok_or_else(|| BenchError::Unexpected("nothing was measured".into()))
 }

@@ -14,7 +14,7 @@ use tpchgen::generators::{
 };
 
 use super::BenchError;
-use super::pgbench::settle;
+use super::pgbench::vacuum_and_checkpoint;
 use super::report::{Table, median, ratio};
 use super::servers::Server;
 
@@ -23,9 +23,9 @@ const QUERIES: &str = include_str!("tpch/queries.sql");
 /// Relative tolerance for comparing numbers, because the servers round averages to different scales.
 const TOLERANCE: f64 = 1e-4;
 /// Rows per COPY. A transaction's changes must fit in memory.
-const TRANSACTION: u64 = 1_000_000;
+const ROWS_PER_COPY: u64 = 1_000_000;
 /// Bytes to buffer before sending.
-const CHUNK: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Runs the TPC-H benchmark.
 pub async fn run(servers: [&Server; 2], scale: f64, rounds: u32) -> Result<Table, BenchError> {
@@ -37,23 +37,23 @@ pub async fn run(servers: [&Server; 2], scale: f64, rounds: u32) -> Result<Table
     let (mut totals, mut firsts, mut differing) = ([0.0, 0.0], [0.0, 0.0], 0);
     let mut clients = [servers[0].target.connect().await?, servers[1].target.connect().await?];
     for (name, sql) in queries(scale) {
-        let mut answers: [Option<QueryResult>; 2] = [None, None];
+        let mut results: [Option<QueryResult>; 2] = [None, None];
         let mut ms = [Vec::new(), Vec::new()];
         let mut error = None;
         // Round 0 warms the caches and is not counted.
         'rounds: for round in 0..=rounds {
             for i in 0..2 {
-                term::say(format_args!("TPC-H {name}: {}", servers[i].name));
-                let began = Instant::now();
+                term::eprint_line(format_args!("TPC-H {name}: {}", servers[i].name));
+                let started = Instant::now();
                 match clients[i].query(&sql).await {
-                    Ok(answer) => answers[i] = Some(answer),
+                    Ok(result) => results[i] = Some(result),
                     Err(atoll_cli::client::ClientError::Server(e)) => {
                         error = Some(format!("{}: {e}", servers[i].name));
                         break 'rounds;
                     }
                     Err(e) => return Err(e.into()),
                 }
-                let took = began.elapsed().as_secs_f64() * 1e3;
+                let took = started.elapsed().as_secs_f64() * 1e3;
                 if round == 0 {
                     firsts[i] += took;
                 } else {
@@ -61,7 +61,7 @@ pub async fn run(servers: [&Server; 2], scale: f64, rounds: u32) -> Result<Table
                 }
             }
         }
-        let verdict = match (&error, &answers) {
+        let verdict = match (&error, &results) {
             (Some(error), _) => error.clone(),
             (None, [Some(a), Some(b)]) => difference(a, b).unwrap_or_else(|| "same".into()),
             _ => "no round was run".into(),
@@ -104,7 +104,7 @@ async fn load(server: &Server, scale: f64) -> Result<(), BenchError> {
     for statement in SCHEMA.split(';').filter(|s| s.contains("CREATE")) {
         client.query(statement).await?;
     }
-    term::say(format_args!("TPC-H: loading {}", server.name));
+    term::eprint_line(format_args!("TPC-H: loading {}", server.name));
     let c = &mut client;
     copy(c, "region", RegionGenerator::new(scale, 1, 1).iter().map(RegionCsv::new)).await?;
     copy(c, "nation", NationGenerator::new(scale, 1, 1).iter().map(NationCsv::new)).await?;
@@ -115,24 +115,24 @@ async fn load(server: &Server, scale: f64) -> Result<(), BenchError> {
     copy(c, "orders", OrderGenerator::new(scale, 1, 1).iter().map(OrderCsv::new)).await?;
     copy(c, "lineitem", LineItemGenerator::new(scale, 1, 1).iter().map(LineItemCsv::new)).await?;
     client.close().await;
-    settle(server).await
+    vacuum_and_checkpoint(server).await
 }
 
 async fn copy(client: &mut Client, table: &str, rows: impl Iterator<Item = impl Display>) -> Result<(), BenchError> {
     use std::io::Write;
     let start = format!("COPY {table} FROM STDIN WITH (FORMAT csv)");
     client.copy_start(&start).await?;
-    let (mut chunk, mut sent, mut loaded) = (Vec::with_capacity(CHUNK + 4096), 0u64, 0);
+    let (mut chunk, mut sent, mut loaded) = (Vec::with_capacity(CHUNK_BYTES + 4096), 0u64, 0);
     for row in rows {
         writeln!(chunk, "{row}")?;
         sent += 1;
-        if sent % TRANSACTION == 0 {
+        if sent % ROWS_PER_COPY == 0 {
             client.copy_data(&chunk).await?;
             chunk.clear();
             loaded += client.copy_end().await?;
             client.copy_start(&start).await?;
         }
-        if chunk.len() >= CHUNK {
+        if chunk.len() >= CHUNK_BYTES {
             client.copy_data(&chunk).await?;
             chunk.clear();
         }
@@ -140,7 +140,7 @@ async fn copy(client: &mut Client, table: &str, rows: impl Iterator<Item = impl 
     client.copy_data(&chunk).await?;
     loaded += client.copy_end().await?;
     if loaded != sent {
-        return Err(BenchError::Wrong(format!("{table}: {loaded} of {sent} rows were loaded")));
+        return Err(BenchError::Unexpected(format!("{table}: {loaded} of {sent} rows were loaded")));
     }
     Ok(())
 }
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_may_differ_in_their_last_digits_only() {
+    fn comparison_tolerates_only_rounding_differences() {
         assert!(same(Some("25.5193"), Some("25.51930000000001")));
         assert!(same(None, None) && same(Some("a"), Some("a")));
         assert!(!same(Some("1"), None) && !same(Some("100"), Some("101")) && !same(Some("a"), Some("b")));

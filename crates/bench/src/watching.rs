@@ -37,14 +37,15 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     }
     let mut micros = [vec![], vec![]];
     for round in 0..options.rounds {
-        term::say(format_args!("watching: round {} of {}", round + 1, options.rounds));
+        term::eprint_line(format_args!("watching: round {} of {}", round + 1, options.rounds));
         for (at, server) in servers.iter().enumerate() {
             let watcher = tokio::spawn(watch(server.http_port, if at == 1 { options.seconds } else { 0 }));
             let before = processor_seconds(server.process());
-            let figures = pgbench::once(server, options.bin, &["-S", "-M", "prepared", "-c", "8"], options.seconds)?;
+            let results =
+                pgbench::run_pgbench(server, options.bin, &["-S", "-M", "prepared", "-c", "8"], options.seconds)?;
             let used = processor_seconds(server.process()) - before;
-            micros[at].push(used * 1e6 / (figures.tps * f64::from(options.seconds)));
-            watcher.await.map_err(|error| BenchError::Wrong(error.to_string()))??;
+            micros[at].push(used * 1e6 / (results.tps * f64::from(options.seconds)));
+            watcher.await.map_err(|error| BenchError::Unexpected(error.to_string()))??;
         }
     }
     let header = ["server", "CPU µs per statement", "min", "max", "overhead"];
@@ -52,9 +53,9 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     for (name, rounds) in ["statistics off, not monitored", "statistics, metrics and console"].into_iter().zip(&micros)
     {
         let spread = [f64::min, f64::max].map(|pick| rounds.iter().copied().fold(f64::NAN, pick));
-        let figures = [median(rounds)].into_iter().chain(spread).map(|micros| format!("{micros:.2}"));
-        let more = format!("{:+.1} %", 100.0 * (median(rounds) / median(&micros[0]) - 1.0));
-        table.row([name.to_owned()].into_iter().chain(figures).chain([more]));
+        let results = [median(rounds)].into_iter().chain(spread).map(|micros| format!("{micros:.2}"));
+        let overhead = format!("{:+.1} %", 100.0 * (median(rounds) / median(&micros[0]) - 1.0));
+        table.row([name.to_owned()].into_iter().chain(results).chain([overhead]));
     }
     table.note(format!(
         "Median of {} alternating rounds of {} s; prepared, 8 clients.",

@@ -13,7 +13,7 @@ const SEED: u64 = 0x41_74_6f_6c_6c;
 const FIRST_DAY: i64 = 20_454;
 /// Length of the period in which articles are read.
 const DAYS: u64 = 90;
-const SECONDS_A_DAY: u64 = 86_400;
+const SECONDS_PER_DAY: u64 = 86_400;
 
 /// The number of rows of each table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,7 +133,7 @@ fn user(n: u64, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()> {
         random.pick(&TOPICS),
         random.pick(&TOPICS),
         random.below(100),
-        timestamp(random.below(DAYS * SECONDS_A_DAY), -365),
+        timestamp(random.below(DAYS * SECONDS_PER_DAY), -365),
     )
 }
 
@@ -151,13 +151,13 @@ fn article(n: u64, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()
         random.pick(&FAMILY),
         if random.chance(50) { "en" } else { "zh" },
         if random.chance(5) { format!("news/a{n}/video.mp4") } else { String::new() },
-        timestamp(random.below(DAYS * SECONDS_A_DAY), -90),
+        timestamp(random.below(DAYS * SECONDS_PER_DAY), -90),
     )
 }
 
 fn read(n: u64, scale: Scale, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()> {
     // Reads are roughly in time order. Article popularity is skewed toward a few articles.
-    let span = DAYS * SECONDS_A_DAY;
+    let span = DAYS * SECONDS_PER_DAY;
     let at = (n * (span - 3600) / scale.reads.max(1) + random.below(3600)).min(span - 1);
     let skewed = random.fraction().powi(3);
     let aid = ((skewed * scale.articles as f64) as u64).min(scale.articles - 1);
@@ -179,7 +179,7 @@ fn flag(on: bool) -> char {
 
 /// Formats the time `days` days and `seconds` seconds after `FIRST_DAY` as `YYYY-MM-DD HH:MM:SS`.
 fn timestamp(seconds: u64, days: i64) -> String {
-    let (day, second) = (FIRST_DAY + days + (seconds / SECONDS_A_DAY) as i64, seconds % SECONDS_A_DAY);
+    let (day, second) = (FIRST_DAY + days + (seconds / SECONDS_PER_DAY) as i64, seconds % SECONDS_PER_DAY);
     let (year, month, date) = civil(day);
     format!("{year}-{month:02}-{date:02} {:02}:{:02}:{:02}", second / 3600, second / 60 % 60, second % 60)
 }
@@ -271,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_rows_every_time_and_everywhere() {
+    fn generation_is_deterministic() {
         let scale = Scale::of(0.001);
         assert_eq!(scale, Scale { users: 10, articles: 10, reads: 1000 });
         for table in Table::ALL {
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn days_become_dates() {
+    fn converts_days_to_dates() {
         assert_eq!(civil(0), (1970, 1, 1));
         assert_eq!(civil(FIRST_DAY), (2026, 1, 1));
         assert_eq!(civil(FIRST_DAY - 1), (2025, 12, 31));
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn readings_name_users_and_articles_that_exist() {
+    fn reads_reference_existing_users_and_articles() {
         let scale = Scale::of(0.01);
         for batch in Table::Reads.batches(scale) {
             for line in String::from_utf8(batch.data).expect("UTF-8").lines() {

@@ -7,7 +7,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Signals within this interval count as one request. A shell signals a whole process group, and a member of the group
 /// may forward the signal.
-const ECHO: Duration = Duration::from_secs(1);
+const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_secs(1);
 
 /// The signals that stop a server.
 pub struct StopSignals {
@@ -30,11 +30,11 @@ impl StopSignals {
     }
 
     /// Waits for a second stop request, ignoring duplicates of the signal that just arrived.
-    pub async fn again(&mut self) -> &'static str {
+    pub async fn next_distinct(&mut self) -> &'static str {
         let before = Instant::now();
         loop {
             let name = self.next().await;
-            if before.elapsed() >= ECHO {
+            if before.elapsed() >= DUPLICATE_SIGNAL_WINDOW {
                 return name;
             }
         }

@@ -6,26 +6,26 @@ use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
 /// Returns true if `stream` should use colour: it is a terminal, `NO_COLOR` is not set (<https://no-color.org>), and
-/// `TERM` is not `dumb`.
-pub fn colours(stream: &impl IsTerminal) -> bool {
+/// `TERM_WAIT_TIMEOUT` is not `dumb`.
+pub fn supports_colour(stream: &impl IsTerminal) -> bool {
     stream.is_terminal()
         && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty())
         && std::env::var_os("TERM").is_none_or(|v| v != "dumb")
 }
 
 /// Writes one line to standard error.
-pub fn say(line: impl Display) {
+pub fn eprint_line(line: impl Display) {
     // There is nowhere to report a failure to write to standard error.
     let _ = writeln!(io::stderr().lock(), "{line}");
 }
 
 /// Writes `atoll: message` to standard error, with the name in red on a terminal.
-pub fn fail(message: impl Display) {
+pub fn eprint_error(message: impl Display) {
     let stderr = io::stderr();
-    if colours(&stderr) {
-        say(format_args!("\x1b[1;31matoll:\x1b[0m {message}"));
+    if supports_colour(&stderr) {
+        eprint_line(format_args!("\x1b[1;31matoll:\x1b[0m {message}"));
     } else {
-        say(format_args!("atoll: {message}"));
+        eprint_line(format_args!("atoll: {message}"));
     }
 }
 

@@ -4,7 +4,7 @@
 //! once it may have been applied. The session clock is sent with every statement, on any node.
 
 use crate::connection::{Attempt, Connection, Settings};
-use crate::map::Map;
+use crate::map::RoutingMap;
 use crate::nodes::Nodes;
 use crate::{Error, Key, statement};
 use atoll_model::NodeId;
@@ -21,13 +21,13 @@ const MAX_MAPS: usize = 1024;
 
 /// Minimum interval between refreshes of a map. A statement that spans all nodes is forwarded even when the map is
 /// current.
-const MAP_REST: Duration = Duration::from_millis(500);
+const MIN_MAP_TTL: Duration = Duration::from_millis(500);
 
 /// Maximum age of a cached map. Refreshing discovers added replicas, which cause no forwarding notice.
-const MAP_AGE: Duration = Duration::from_secs(60);
+const MAX_MAP_TTL: Duration = Duration::from_secs(60);
 
 /// Delay between attempts, once every node has been tried.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Client configuration.
 #[derive(Clone, Debug)]
@@ -73,7 +73,7 @@ pub struct Achieved {
 
 impl Achieved {
     /// Parses text such as `natural=2 hinted=0`.
-    fn read(text: &str) -> Option<Achieved> {
+    fn parse(text: &str) -> Option<Achieved> {
         let number = |name| text.split(' ').find_map(|part| part.strip_prefix(name))?.parse().ok();
         Some(Achieved { natural: number("natural=")?, hinted: number("hinted=")? })
     }
@@ -94,8 +94,8 @@ pub struct Statistics {
 }
 
 /// A cached routing map and its expiry.
-struct Known {
-    map: Arc<Map>,
+struct CachedMap {
+    map: Arc<RoutingMap>,
     since: Instant,
     lasts: Duration,
 }
@@ -105,7 +105,7 @@ struct Known {
 pub struct Client<T = NoTls> {
     nodes: Nodes<T>,
     options: Options,
-    maps: HashMap<String, Known>,
+    maps: HashMap<String, CachedMap>,
     clock: String,
     statistics: Statistics,
 }
@@ -171,9 +171,9 @@ where
         let (mut attempts, own) = (self.attempts(), self.clock.clone());
         self.clock = loop {
             let at = self.nodes.choose(&[], true);
-            match self.at(at, async |connection| connection.add_clocks([&own, clock]).await).await {
-                Ok(sum) => break sum,
-                Err(error) => self.again(&mut attempts, error).await?,
+            match self.with_node(at, async |connection| connection.add_clocks([&own, clock]).await).await {
+                Ok(merged) => break merged,
+                Err(error) => self.wait_before_retry(&mut attempts, error).await?,
             }
         };
         Ok(())
@@ -201,76 +201,79 @@ where
         loop {
             let at = self.nodes.choose(&owners, read_only && self.options.balances_reads);
             let settings = Settings { read_only, request_id: request_id.clone(), clock: self.clock.clone() };
-            let (mut is_sent, mut left, mut is_forwarded) = (false, None, false);
+            let (mut is_sent, mut final_settings, mut is_forwarded) = (false, None, false);
             let attempt = async |connection: &mut Connection| {
                 let statement = connection.prepare(sql).await?;
                 is_sent = true;
-                let Attempt { result, left: told } = connection.run(&statement, params, &settings).await;
-                (left, is_forwarded) = (told, connection.take_forwarded());
+                let Attempt { result, left: reported } = connection.run(&statement, params, &settings).await;
+                (final_settings, is_forwarded) = (reported, connection.take_forwarded());
                 result
             };
-            let result = self.at(at, attempt).await;
-            let [clock, last_write] = left.unwrap_or([settings.clock, String::new()]);
+            let result = self.with_node(at, attempt).await;
+            let [clock, last_write] = final_settings.unwrap_or([settings.clock, String::new()]);
             self.clock = clock;
             self.statistics.forwarded += u64::from(is_forwarded);
             // Refresh the map soon. If the request ID was rejected, the table may have been replaced since the map was
             // fetched.
             if is_forwarded || request_id.is_some() && result.as_ref().is_err_and(Error::is_unsupported) {
-                self.maps.entry(key.table.clone()).and_modify(|known| known.lasts = MAP_REST);
+                self.maps.entry(key.table.clone()).and_modify(|cached| cached.lasts = MIN_MAP_TTL);
             }
-            let made_before = Written { count: None, rows: vec![], achieved: None };
+            let already_applied = Written { count: None, rows: vec![], achieved: None };
             let error = match result {
                 // A retry that changes no rows does not check the request ID, so an earlier attempt may have succeeded.
-                Ok((_, 0)) if is_in_doubt => return Ok(made_before),
+                Ok((_, 0)) if is_in_doubt => return Ok(already_applied),
                 Ok((rows, count)) => {
                     self.statistics.answered[at] += 1;
-                    let achieved = Achieved::read(&last_write).filter(|_| count > 0 && request_id.is_some());
+                    let achieved = Achieved::parse(&last_write).filter(|_| count > 0 && request_id.is_some());
                     return Ok(Written { count: Some(count), rows, achieved });
                 }
-                Err(error) if error.is_done_before() => return Ok(made_before),
+                Err(error) if error.is_duplicate_request() => return Ok(already_applied),
                 Err(error) => error,
             };
-            is_in_doubt |= is_sent && !read_only && error.leaves_doubt();
-            let next =
-                if is_in_doubt && request_id.is_none() { Err(error) } else { self.again(&mut attempts, error).await };
+            is_in_doubt |= is_sent && !read_only && error.is_indeterminate();
+            let next = if is_in_doubt && request_id.is_none() {
+                Err(error)
+            } else {
+                self.wait_before_retry(&mut attempts, error).await
+            };
             next.map_err(|error| if is_in_doubt { Error::Unknown(error.into()) } else { error })?;
         }
     }
 
     /// Returns the routing map of a table, fetching it if it is missing or expired.
-    async fn map(&mut self, table: &str, attempts: &mut Attempts) -> Result<Arc<Map>, Error> {
-        if let Some(known) = self.maps.get(table).filter(|known| known.since.elapsed() < known.lasts) {
-            return Ok(known.map.clone());
+    async fn map(&mut self, table: &str, attempts: &mut Attempts) -> Result<Arc<RoutingMap>, Error> {
+        if let Some(cached) = self.maps.get(table).filter(|cached| cached.since.elapsed() < cached.lasts) {
+            return Ok(cached.map.clone());
         }
         let map = loop {
             let at = self.nodes.choose(&[], true);
-            match self.at(at, async |connection| Map::ask(connection, table).await).await {
+            match self.with_node(at, async |connection| RoutingMap::fetch(connection, table).await).await {
                 Ok(map) => break Arc::new(map),
-                Err(error) => self.again(attempts, error).await?,
+                Err(error) => self.wait_before_retry(attempts, error).await?,
             }
         };
         self.statistics.maps += 1;
         if self.maps.len() >= MAX_MAPS {
             self.maps.clear();
         }
-        let lasts = if map.has_table() { MAP_AGE } else { MAP_REST };
-        self.maps.insert(table.to_owned(), Known { map: map.clone(), since: Instant::now(), lasts });
+        let ttl = if map.has_table() { MAX_MAP_TTL } else { MIN_MAP_TTL };
+        self.maps.insert(table.to_owned(), CachedMap { map: map.clone(), since: Instant::now(), lasts: ttl });
         Ok(map)
     }
 
     /// Runs `work` on a node's connection, subject to the attempt timeout.
-    async fn at<R>(
+    async fn with_node<R>(
         &mut self,
         at: usize,
         work: impl AsyncFnOnce(&mut Connection) -> Result<R, Error>,
     ) -> Result<R, Error> {
-        let mut connection = self.nodes.take(at).await.inspect_err(|_| self.nodes.has_failed(at))?;
+        let mut connection = self.nodes.take(at).await.inspect_err(|_| self.nodes.mark_failed(at))?;
         let time = self.options.attempt_timeout;
         let done = timeout(time, work(&mut connection)).await.unwrap_or(Err(Error::Timeout(time)));
-        if done.as_ref().is_err_and(Error::is_of_node) {
-            self.nodes.has_failed(at);
+        if done.as_ref().is_err_and(Error::is_node_failure) {
+            self.nodes.mark_failed(at);
         }
-        if !done.as_ref().is_err_and(Error::is_loss) {
+        if !done.as_ref().is_err_and(Error::is_connection_lost) {
             self.nodes.put_back(at, connection);
         }
         done
@@ -284,14 +287,14 @@ where
     ///
     /// # Errors
     /// Returns `error` if it is not retryable or the deadline has passed.
-    async fn again(&mut self, attempts: &mut Attempts, error: Error) -> Result<(), Error> {
-        if !error.may_pass() || Instant::now() >= attempts.until {
+    async fn wait_before_retry(&mut self, attempts: &mut Attempts, error: Error) -> Result<(), Error> {
+        if !error.is_retryable() || Instant::now() >= attempts.until {
             return Err(error);
         }
         attempts.made += 1;
         self.statistics.retries += 1;
         if attempts.made >= self.nodes.count() {
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
         Ok(())
     }

@@ -54,12 +54,12 @@ impl Connection {
     {
         let (client, mut socket) = config.connect(tls).await?;
         let has_forwarded = Arc::new(AtomicBool::new(false));
-        let told = has_forwarded.clone();
+        let forwarded_flag = has_forwarded.clone();
         let task = tokio::spawn(async move {
             let mut messages = stream::poll_fn(move |cx| socket.poll_message(cx));
             while let Some(Ok(message)) = messages.next().await {
                 if matches!(message, AsyncMessage::Notice(n) if n.code().code() == ErrorKind::NotOwner.sqlstate()) {
-                    told.store(true, Ordering::Relaxed);
+                    forwarded_flag.store(true, Ordering::Relaxed);
                 }
             }
         });
@@ -113,34 +113,35 @@ impl Connection {
                 false => self.client.batch_execute(&changes).await,
             }
         };
-        let itself = async {
+        let execution = async {
             let mut stream = pin!(self.client.query_raw(statement, params.iter().copied()).await?);
             let rows = stream.as_mut().try_collect().await?;
             Ok((rows, stream.rows_affected().unwrap_or_default()))
         };
         let after = self.client.simple_query("SHOW atoll.session_clock; SHOW atoll.last_write");
         // Requests are sent in the order in which they are first polled.
-        let (before, result, after): (_, Result<_, Error>, _) = futures::join!(before, itself, after);
-        let left: Option<[String; 2]> = match (before, after) {
+        let (before, result, after): (_, Result<_, Error>, _) = futures::join!(before, execution, after);
+        let final_settings: Option<[String; 2]> = match (before, after) {
             (Ok(()), Ok(after)) => values(after).try_into().ok(),
             // A write without a request ID targets a table that the clock does not cover.
             (Ok(()), Err(_)) if result.is_err() || !settings.read_only && settings.request_id.is_none() => None,
             // Either the statement ran without its settings, or the next one would run with a stale clock.
             (Err(error), _) | (_, Err(error)) => {
                 let error = Error::from(error);
-                let may_have_written = !settings.read_only && result.as_ref().err().is_none_or(Error::leaves_doubt);
+                let may_have_written = !settings.read_only && result.as_ref().err().is_none_or(Error::is_indeterminate);
                 // For a lost connection, the caller already treats the outcome as unknown and may retry.
-                let error = if may_have_written && !error.is_loss() { Error::Unknown(error.into()) } else { error };
+                let error =
+                    if may_have_written && !error.is_connection_lost() { Error::Unknown(error.into()) } else { error };
                 return Attempt { result: Err(error), left: None };
             }
         };
-        if result.as_ref().is_err_and(|error| !error.may_pass() && !error.is_done_before()) {
+        if result.as_ref().is_err_and(|error| !error.is_retryable() && !error.is_duplicate_request()) {
             // The schema may have changed since the statements were prepared.
             self.statements.clear();
         }
-        let clock = left.as_ref().map_or(&settings.clock, |[clock, _]| clock).clone();
+        let clock = final_settings.as_ref().map_or(&settings.clock, |[clock, _]| clock).clone();
         self.settings = Some(Settings { clock, ..settings.clone() });
-        Attempt { result, left }
+        Attempt { result, left: final_settings }
     }
 }
 

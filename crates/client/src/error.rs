@@ -25,7 +25,7 @@ pub enum Error {
 }
 
 /// Transient errors, after which the same statement may succeed.
-const PASSING: [ErrorKind; 8] = [
+const TRANSIENT_ERRORS: [ErrorKind; 8] = [
     ErrorKind::SerializationFailure,
     ErrorKind::Deadlock,
     ErrorKind::StatementCompletionUnknown,
@@ -50,7 +50,7 @@ impl Error {
     }
 
     /// Returns true if the connection was lost or timed out.
-    pub(crate) fn is_loss(&self) -> bool {
+    pub(crate) fn is_connection_lost(&self) -> bool {
         match self {
             Error::Timeout(_) => true,
             Error::Postgres(error) => {
@@ -62,18 +62,18 @@ impl Error {
     }
 
     /// Returns true if another attempt may succeed.
-    pub(crate) fn may_pass(&self) -> bool {
-        self.is_loss() || PASSING.iter().any(|kind| self.is(*kind))
+    pub(crate) fn is_retryable(&self) -> bool {
+        self.is_connection_lost() || TRANSIENT_ERRORS.iter().any(|kind| self.is(*kind))
     }
 
     /// Returns true if the retry should go to another node. Changing nodes does not help with transaction conflicts.
-    pub(crate) fn is_of_node(&self) -> bool {
-        self.may_pass() && !self.is(ErrorKind::SerializationFailure) && !self.is(ErrorKind::Deadlock)
+    pub(crate) fn is_node_failure(&self) -> bool {
+        self.is_retryable() && !self.is(ErrorKind::SerializationFailure) && !self.is(ErrorKind::Deadlock)
     }
 
     /// Returns true if a write that was sent may have been applied despite this error.
-    pub(crate) fn leaves_doubt(&self) -> bool {
-        self.is_loss() || self.is(ErrorKind::StatementCompletionUnknown)
+    pub(crate) fn is_indeterminate(&self) -> bool {
+        self.is_connection_lost() || self.is(ErrorKind::StatementCompletionUnknown)
     }
 
     /// Returns true if the node does not support the request.
@@ -82,7 +82,7 @@ impl Error {
     }
 
     /// Returns true if a replica has already recorded the write's request ID from an earlier attempt.
-    pub(crate) fn is_done_before(&self) -> bool {
+    pub(crate) fn is_duplicate_request(&self) -> bool {
         let Error::Postgres(error) = self else { return false };
         self.is(ErrorKind::UniqueViolation)
             && error.as_db_error().and_then(|error| error.constraint()) == Some(REQUEST_CONSTRAINT)

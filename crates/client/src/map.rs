@@ -30,22 +30,22 @@ impl Key {
 }
 
 /// The routing map of one table.
-pub(crate) struct Map {
+pub(crate) struct RoutingMap {
     /// `None` for a view, a table that this driver version cannot parse, or a table that is missing or inaccessible to
     /// the user.
     table: Option<Table>,
     nodes: BTreeMap<SiteId, NodeId>,
 }
 
-const TABLE: &str = "SELECT map FROM atoll.maps WHERE table_name = $1";
-const SITES: &str = "SELECT site_id::bigint + 0, node FROM atoll.sites WHERE node IS NOT NULL";
+const MAP_QUERY: &str = "SELECT map FROM atoll.maps WHERE table_name = $1";
+const SITES_QUERY: &str = "SELECT site_id::bigint + 0, node FROM atoll.sites WHERE node IS NOT NULL";
 
-impl Map {
+impl RoutingMap {
     /// Fetches the map of `table` from a node.
-    pub(crate) async fn ask(connection: &Connection, table: &str) -> Result<Map, Error> {
+    pub(crate) async fn fetch(connection: &Connection, table: &str) -> Result<RoutingMap, Error> {
         let client = connection.client();
         let (map, sites) =
-            futures::try_join!(async { client.query_opt(TABLE, &[&table]).await }, client.query(SITES, &[]))?;
+            futures::try_join!(async { client.query_opt(MAP_QUERY, &[&table]).await }, client.query(SITES_QUERY, &[]))?;
         let mut nodes = BTreeMap::new();
         for row in sites {
             if let (Ok(site), Ok(node)) = (row.try_get::<_, i64>(0)?.try_into(), row.try_get::<_, i64>(1)?.try_into()) {
@@ -53,7 +53,7 @@ impl Map {
             }
         }
         let map: Option<String> = map.map(|row| row.try_get(0)).transpose()?;
-        Ok(Map { table: map.and_then(|map| serde_json::from_str(&map).ok()), nodes })
+        Ok(RoutingMap { table: map.and_then(|map| serde_json::from_str(&map).ok()), nodes })
     }
 
     /// Returns true if the map has placement information.

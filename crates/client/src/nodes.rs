@@ -13,7 +13,7 @@ use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::{Config, Socket};
 
 /// How long a failed node is used only as a last resort.
-const REST: Duration = Duration::from_secs(5);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(5);
 
 struct Node {
     config: Config,
@@ -49,7 +49,7 @@ where
             match connection {
                 Ok(connection) => nodes.put_back(at, connection),
                 Err(error) => {
-                    nodes.has_failed(at);
+                    nodes.mark_failed(at);
                     first.get_or_insert(error);
                 }
             }
@@ -82,16 +82,16 @@ impl<T> Nodes<T> {
     /// Chooses a node. Prefers nodes without a recent failure, then the one that failed longest ago, and among equals
     /// an owner. If the flag is true, ties are spread evenly. Otherwise the first owner wins, so that writes to a row
     /// go to one replica and do not conflict.
-    pub(crate) fn choose(&mut self, owners: &[NodeId], spreads: bool) -> usize {
+    pub(crate) fn choose(&mut self, owners: &[NodeId], balance: bool) -> usize {
         let rank = |node: &Node| {
-            let place = match node.id {
+            let owner_rank = match node.id {
                 Some(id) => owners.iter().position(|owner| Some(*owner) == id),
                 // The node may be an owner, which only connecting to it can determine.
                 None => Some(owners.len()),
             };
             (
-                node.failed_at.filter(|at| at.elapsed() < REST),
-                place.map_or(usize::MAX, |at| if spreads { 0 } else { at }),
+                node.failed_at.filter(|at| at.elapsed() < FAILURE_BACKOFF),
+                owner_rank.map_or(usize::MAX, |at| if balance { 0 } else { at }),
             )
         };
         let ranks: Vec<_> = self.all.iter().map(rank).collect();
@@ -106,7 +106,7 @@ impl<T> Nodes<T> {
         self.all[at].connection = Some(connection);
     }
 
-    pub(crate) fn has_failed(&mut self, at: usize) {
+    pub(crate) fn mark_failed(&mut self, at: usize) {
         self.all[at].failed_at = Some(Instant::now());
     }
 }

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn comments_hide_no_statement() {
+    fn comments_do_not_hide_first_keyword() {
         for sql in ["SELECT 1", " (\nselect 1)", "-- begin\nUPDATE t SET n = 1", "/* é /* b */ begin */ DELETE FROM t"]
         {
             assert!(check(sql).is_ok(), "{sql}");

@@ -16,9 +16,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Number of accounts, which are numbered from 0.
 pub const ACCOUNTS: i64 = 60;
 /// The initial balance of each account.
-pub const OPENING: i64 = 1000;
+pub const OPENING_BALANCE: i64 = 1000;
 /// The total balance, which never changes.
-pub const TOTAL: i64 = ACCOUNTS * OPENING;
+pub const TOTAL: i64 = ACCOUNTS * OPENING_BALANCE;
 /// Size of each client's range of transfer IDs.
 const STRIDE: i64 = 100_000_000;
 
@@ -42,7 +42,8 @@ pub fn setup(spread: bool, clients: i64) -> Vec<String> {
         "CREATE TABLE marks (client int PRIMARY KEY, last bigint){}",
         clause("WITH (sites = 's1, s2, s3', replication = 'all')")
     ));
-    statements.push(format!("INSERT INTO accounts SELECT g, {OPENING} FROM generate_series(0, {}) g", ACCOUNTS - 1));
+    statements
+        .push(format!("INSERT INTO accounts SELECT g, {OPENING_BALANCE} FROM generate_series(0, {}) g", ACCOUNTS - 1));
     statements.push(format!("INSERT INTO marks SELECT g, -1 FROM generate_series(0, {}) g", clients - 1));
     statements
 }
@@ -51,7 +52,7 @@ pub fn setup(spread: bool, clients: i64) -> Vec<String> {
 ///
 /// # Errors
 /// The statement that failed, and its error.
-pub fn open_at_nodes(cluster: &Cluster, clients: i64) -> io::Result<()> {
+pub fn create_in_cluster(cluster: &Cluster, clients: i64) -> io::Result<()> {
     let copies = "replication = 'all', on_replica_down = 'catch_up'";
     let mut client = cluster.connect().map_err(io::Error::other)?;
     for sql in setup(true, clients) {
@@ -69,15 +70,15 @@ pub fn open_at_nodes(cluster: &Cluster, clients: i64) -> io::Result<()> {
 ///
 /// # Panics
 /// Panics if the audit fails, with the violations and the tail of every log.
-pub fn settle(cluster: &Cluster, tellers: &[Teller]) -> io::Result<()> {
+pub fn wait_and_audit(cluster: &Cluster, tellers: &[Teller]) -> io::Result<()> {
     cluster.eventually("nothing is in doubt", |client| {
         Ok(client.query("SELECT count(*) FROM atoll.in_doubt")?.scalar() == Some("0"))
     })?;
     cluster.eventually("every replica serves", |client| {
         Ok(client.query("SELECT count(*) FROM atoll.replicas WHERE state <> 'serving'")?.scalar() == Some("0"))
     })?;
-    let wrong = cluster.connect().and_then(|mut client| audit(&mut client, tellers)).map_err(io::Error::other)?;
-    assert!(wrong.is_empty(), "{}\n{}", wrong.join("\n"), cluster.logs());
+    let violations = cluster.connect().and_then(|mut client| audit(&mut client, tellers)).map_err(io::Error::other)?;
+    assert!(violations.is_empty(), "{}\n{}", violations.join("\n"), cluster.logs());
     Ok(())
 }
 
@@ -94,7 +95,7 @@ pub struct Teller {
     /// Transfers whose COMMIT was sent without a definite result. Each must be fully applied or absent.
     in_doubt: BTreeSet<i64>,
     /// Number of transactions that failed with a retryable error such as 40001.
-    pub refused: u64,
+    pub retries: u64,
 }
 
 impl Teller {
@@ -108,7 +109,7 @@ impl Teller {
             begin: "BEGIN",
             acknowledged: BTreeSet::new(),
             in_doubt: BTreeSet::new(),
-            refused: 0,
+            retries: 0,
         }
     }
 
@@ -135,7 +136,7 @@ impl Teller {
                 Ok(()) => {}
                 Err(Error::Io(_)) => return Ok(()),
                 Err(Error::Sql { sqlstate, .. }) if is_transient(&sqlstate) => {
-                    self.refused += 1;
+                    self.retries += 1;
                     if client.query("ROLLBACK").is_err() {
                         return Ok(());
                     }
@@ -210,7 +211,7 @@ fn numbers(client: &mut Client, sql: &str) -> Result<Vec<Vec<i64>>, Error> {
 /// # Errors
 /// Fails if a query fails.
 pub fn audit(client: &mut Client, tellers: &[Teller]) -> Result<Vec<String>, Error> {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     let balances: BTreeMap<i64, i64> =
         numbers(client, "SELECT id, balance FROM accounts")?.into_iter().map(|r| (r[0], r[1])).collect();
     let journal: BTreeMap<i64, Vec<i64>> =
@@ -218,23 +219,24 @@ pub fn audit(client: &mut Client, tellers: &[Teller]) -> Result<Vec<String>, Err
 
     let sum: i64 = balances.values().sum();
     if sum != TOTAL || balances.len() as i64 != ACCOUNTS {
-        wrong.push(format!("{} accounts hold {sum}, expected {ACCOUNTS} accounts holding {TOTAL}", balances.len()));
+        violations
+            .push(format!("{} accounts hold {sum}, expected {ACCOUNTS} accounts holding {TOTAL}", balances.len()));
     }
-    let mut replayed: BTreeMap<i64, i64> = (0..ACCOUNTS).map(|id| (id, OPENING)).collect();
+    let mut replayed: BTreeMap<i64, i64> = (0..ACCOUNTS).map(|id| (id, OPENING_BALANCE)).collect();
     for row in journal.values() {
         *replayed.entry(row[1]).or_default() -= row[3];
         *replayed.entry(row[2]).or_default() += row[3];
     }
     if balances != replayed {
         let differing: Vec<_> = balances.iter().filter(|(id, b)| replayed.get(id) != Some(b)).take(5).collect();
-        wrong.push(format!("balances do not match the journal, first: {differing:?}"));
+        violations.push(format!("balances do not match the journal, first: {differing:?}"));
     }
     // Also count the journal rows through the index.
     let by_index: i64 = (0..ACCOUNTS)
         .map(|id| numbers(client, &format!("SELECT count(*) FROM journal WHERE source = {id}")).map(|r| r[0][0]))
         .sum::<Result<i64, _>>()?;
     if by_index != journal.len() as i64 {
-        wrong.push(format!("the index has {by_index} journal rows, but the table has {}", journal.len()));
+        violations.push(format!("the index has {by_index} journal rows, but the table has {}", journal.len()));
     }
 
     let mut known = BTreeSet::new();
@@ -242,7 +244,7 @@ pub fn audit(client: &mut Client, tellers: &[Teller]) -> Result<Vec<String>, Err
         let missing: Vec<_> = teller.acknowledged.iter().filter(|id| !journal.contains_key(id)).collect();
         if !missing.is_empty() {
             let (n, first) = (missing.len(), missing[0]);
-            wrong.push(format!("client {}: {n} acknowledged transfers are lost, first {first}", teller.number));
+            violations.push(format!("client {}: {n} acknowledged transfers are lost, first {first}", teller.number));
         }
         known.extend(teller.acknowledged.iter().chain(&teller.in_doubt).copied());
         let range = teller.number * STRIDE..(teller.number + 1) * STRIDE;
@@ -251,14 +253,15 @@ pub fn audit(client: &mut Client, tellers: &[Teller]) -> Result<Vec<String>, Err
         for _ in 0..6 {
             let mark = numbers(client, &format!("SELECT last FROM marks WHERE client = {}", teller.number))?[0][0];
             if mark != last {
-                wrong.push(format!("client {}: its mark is {mark}, but its last transfer is {last}", teller.number));
+                violations
+                    .push(format!("client {}: its mark is {mark}, but its last transfer is {last}", teller.number));
                 break;
             }
         }
     }
-    let strange: Vec<_> = journal.keys().filter(|id| !known.contains(id)).collect();
-    if let Some(first) = strange.first() {
-        wrong.push(format!("found {} transfers that were never committed, first {first}", strange.len()));
+    let unexpected: Vec<_> = journal.keys().filter(|id| !known.contains(id)).collect();
+    if let Some(first) = unexpected.first() {
+        violations.push(format!("found {} transfers that were never committed, first {first}", unexpected.len()));
     }
-    Ok(wrong)
+    Ok(violations)
 }

@@ -3,8 +3,8 @@
 //! The nodes either share the loopback interface, or each has its own namespace in a [`Network`] whose links can be
 //! cut.
 
-use crate::network::{Network, Place};
-use crate::server::{Process, Server, atoll_command, await_answer, command_of, free_port, loopback, tail};
+use crate::network::{NetNamespace, Network};
+use crate::server::{Process, Server, atoll_command, command_of, free_port, loopback, tail, wait_until_ready};
 use crate::wire::{Client, Error};
 use std::fs::File;
 use std::io::{self};
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// Timeout for the cluster's background work. Tests print the time that it actually took.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The environment variables of one process.
 pub type Settings = Vec<(&'static str, String)>;
@@ -39,9 +39,9 @@ pub struct Node {
     /// True if the node runs an earlier version, where one is available, until it is [upgraded](Cluster::upgrade).
     is_earlier: bool,
     /// Offset in the log at which the output of the most recent process starts.
-    begins: u64,
+    log_offset: u64,
     /// The node's network namespace, if any. Clients connect from inside it, so partitions do not affect them.
-    place: Option<Place>,
+    place: Option<NetNamespace>,
 }
 
 impl Node {
@@ -50,9 +50,9 @@ impl Node {
     }
 
     /// Returns the log output of the most recent process.
-    pub fn said(&self) -> String {
+    pub fn log_output(&self) -> String {
         let log = std::fs::read(self.log()).unwrap_or_default();
-        String::from_utf8_lossy(log.get(self.begins as usize..).unwrap_or_default()).into_owned()
+        String::from_utf8_lossy(log.get(self.log_offset as usize..).unwrap_or_default()).into_owned()
     }
 
     /// Returns the data directory.
@@ -64,10 +64,10 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the namespace cannot be entered.
-    pub fn within<T: Send>(&self, does: impl FnOnce() -> T + Send) -> io::Result<T> {
+    pub fn within<T: Send>(&self, function: impl FnOnce() -> T + Send) -> io::Result<T> {
         match &self.place {
-            Some(place) => place.within(does),
-            None => Ok(does()),
+            Some(place) => place.within(function),
+            None => Ok(function()),
         }
     }
 
@@ -127,10 +127,10 @@ impl Server for Node {
 pub struct Cluster {
     nodes: Vec<Node>,
     /// Round-robin counter that spreads connections over the nodes.
-    turn: AtomicUsize,
+    next_node: AtomicUsize,
     network: Option<Network>,
     /// True if new nodes run an earlier version, where one is available.
-    begins_earlier: bool,
+    starts_earlier_version: bool,
     // Declared last, so that it is removed after the nodes have stopped.
     _directory: TempDir,
 }
@@ -166,7 +166,7 @@ impl Cluster {
     ///
     /// # Panics
     /// Panics if the nodes do not form a cluster.
-    pub fn start_apart(count: usize, network: Network) -> Self {
+    pub fn start_in_network(count: usize, network: Network) -> Self {
         let started = Self::try_start(count, Some(network), false, &|_| vec![]);
         started.unwrap_or_else(|e| panic!("could not start a private cluster in a network: {e}"))
     }
@@ -174,17 +174,17 @@ impl Cluster {
     fn try_start(
         count: usize,
         network: Option<Network>,
-        begins_earlier: bool,
+        starts_earlier_version: bool,
         settings: &dyn Fn(&Node) -> Settings,
     ) -> io::Result<Self> {
         let directory = tempfile::Builder::new().prefix("atoll-cluster-").tempdir()?;
-        let (nodes, turn) = (vec![], AtomicUsize::new(0));
-        let mut cluster = Cluster { nodes, turn, network, begins_earlier, _directory: directory };
-        (0..count).try_for_each(|_| cluster.begin_another(settings))?;
-        cluster.each_has_a_site()?;
-        (1..=count).try_for_each(|id| cluster.answers(id))?;
+        let (nodes, next_node) = (vec![], AtomicUsize::new(0));
+        let mut cluster = Cluster { nodes, next_node, network, starts_earlier_version, _directory: directory };
+        (0..count).try_for_each(|_| cluster.start_node(settings))?;
+        cluster.wait_for_sites()?;
+        (1..=count).try_for_each(|id| cluster.wait_for_connections(id))?;
         // Connect the first client to the first node.
-        cluster.turn = AtomicUsize::new(0);
+        cluster.next_node = AtomicUsize::new(0);
         Ok(cluster)
     }
 
@@ -194,9 +194,10 @@ impl Cluster {
     /// Any operating system error.
     pub fn unstarted(count: usize) -> io::Result<Self> {
         let directory = tempfile::Builder::new().prefix("atoll-cluster-").tempdir()?;
-        let (nodes, turn) = (vec![], AtomicUsize::new(0));
-        let mut cluster = Cluster { nodes, turn, network: None, begins_earlier: false, _directory: directory };
-        (0..count).try_for_each(|_| cluster.prepare_another(&|_| vec![]))?;
+        let (nodes, next_node) = (vec![], AtomicUsize::new(0));
+        let mut cluster =
+            Cluster { nodes, next_node, network: None, starts_earlier_version: false, _directory: directory };
+        (0..count).try_for_each(|_| cluster.prepare_node(&|_| vec![]))?;
         Ok(cluster)
     }
 
@@ -205,37 +206,37 @@ impl Cluster {
     /// # Errors
     /// Fails if the node cannot be started or added.
     pub fn add(&mut self) -> io::Result<()> {
-        self.begin_another(&|_| vec![(SPARE, "true".to_owned())])?;
+        self.start_node(&|_| vec![(SPARE, "true".to_owned())])?;
         let id = self.size();
-        self.says(id, &["waiting for a cluster"])?;
+        self.wait_for_log_line(id, &["waiting for a cluster"])?;
         let added = self
             .node(1)
             .connect()
             .and_then(|mut client| client.query(&format!("ADD NODE '{}'", self.node(id).peers_address())));
-        added.map_err(|error| io::Error::other(format!("{error}: {}", self.node(id).said())))?;
-        self.answers(id)
+        added.map_err(|error| io::Error::other(format!("{error}: {}", self.node(id).log_output())))?;
+        self.wait_for_connections(id)
     }
 
-    fn begin_another(&mut self, settings: &dyn Fn(&Node) -> Settings) -> io::Result<()> {
-        self.prepare_another(settings)?;
+    fn start_node(&mut self, settings: &dyn Fn(&Node) -> Settings) -> io::Result<()> {
+        self.prepare_node(settings)?;
         self.launch(self.size())
     }
 
-    fn prepare_another(&mut self, settings: &dyn Fn(&Node) -> Settings) -> io::Result<()> {
+    fn prepare_node(&mut self, settings: &dyn Fn(&Node) -> Settings) -> io::Result<()> {
         let id = self.nodes.len() + 1;
         let directory = self._directory.path().join(format!("node-{id}"));
         std::fs::create_dir(&directory)?;
         let ports = [loopback(free_port()?), loopback(free_port()?), loopback(free_port()?)];
         let [sql, http, mut peers] = ports;
-        let place = self.network.as_ref().map(|network| network.place(id)).transpose()?;
+        let place = self.network.as_ref().map(|network| network.add_host(id)).transpose()?;
         let mut own = vec![];
         if place.is_some() {
             peers.set_ip(Network::address(id).into());
             own = certify(&self._directory.path().join("certificates"), id, peers.ip(), &vec![])?;
         }
-        let is_earlier = self.begins_earlier;
+        let is_earlier = self.starts_earlier_version;
         let mut node =
-            Node { id, process: None, directory, sql, http, peers, settings: vec![], is_earlier, begins: 0, place };
+            Node { id, process: None, directory, sql, http, peers, settings: vec![], is_earlier, log_offset: 0, place };
         own.extend(settings(&node));
         node.settings = own;
         self.nodes.push(node);
@@ -268,7 +269,7 @@ impl Cluster {
         let first = self.nodes[0].peers;
         let node = &mut self.nodes[id - 1];
         let output = File::options().create(true).append(true).open(node.log())?;
-        node.begins = output.metadata()?.len();
+        node.log_offset = output.metadata()?.len();
         let earlier = std::env::var_os("ATOLL_TEST_EARLIER").filter(|_| node.is_earlier);
         let mut command = earlier.map_or_else(atoll_command, |program| command_of(program.into()))?;
         command.args(["serve", "--node-id", &id.to_string(), "--cluster-addr", &node.peers.to_string()]);
@@ -290,19 +291,19 @@ impl Cluster {
     /// Fails with the cause and the tail of the log if the node does not accept connections.
     pub fn restart(&mut self, id: usize) -> io::Result<()> {
         self.launch(id)?;
-        self.answers(id)
+        self.wait_for_connections(id)
     }
 
     /// Starts a removed node with an empty data directory, and waits until it has joined and has a site.
     ///
     /// # Errors
     /// Fails if the node does not join.
-    pub fn begin_anew(&mut self, id: usize) -> io::Result<()> {
+    pub fn restart_empty(&mut self, id: usize) -> io::Result<()> {
         self.kill(id);
         std::fs::remove_dir_all(self.node(id).data())?;
         self.launch(id)?;
-        self.each_has_a_site()?;
-        self.answers(id)
+        self.wait_for_sites()?;
+        self.wait_for_connections(id)
     }
 
     /// Copies the data directory of a stopped node, and returns the copy.
@@ -335,16 +336,16 @@ impl Cluster {
     }
 
     /// Waits until a node accepts connections.
-    fn answers(&mut self, id: usize) -> io::Result<()> {
+    fn wait_for_connections(&mut self, id: usize) -> io::Result<()> {
         let node = &mut self.nodes[id - 1];
         let Some(mut process) = node.process.take() else { return Ok(()) };
-        let answered = await_answer(&mut process, &node.log(), || node.connect());
+        let answered = wait_until_ready(&mut process, &node.log(), || node.connect());
         node.process = Some(process);
         answered
     }
 
     /// Replaces a node's settings, effective from its next start.
-    pub fn set(&mut self, id: usize, settings: Settings) {
+    pub fn set_settings(&mut self, id: usize, settings: Settings) {
         self.nodes[id - 1].settings = settings;
     }
 
@@ -352,17 +353,17 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails with the node's log if it does not exit within [`CLUSTER_TIMEOUT`].
-    pub fn ended(&mut self, id: usize) -> io::Result<bool> {
+    pub fn wait_for_exit(&mut self, id: usize) -> io::Result<bool> {
         let node = &mut self.nodes[id - 1];
         let began = Instant::now();
         while let Some(process) = &mut node.process {
-            if let Some(status) = process.ended()? {
+            if let Some(status) = process.exit_status()? {
                 node.process = None;
                 println!("node {id} exited after {:?}: {status}", began.elapsed());
                 return Ok(status.success());
             }
-            if began.elapsed() > PATIENCE {
-                return Err(io::Error::other(format!("node {id} did not exit\n{}", node.said())));
+            if began.elapsed() > CLUSTER_TIMEOUT {
+                return Err(io::Error::other(format!("node {id} did not exit\n{}", node.log_output())));
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -373,15 +374,15 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails with the node's log if no such line appears within [`CLUSTER_TIMEOUT`].
-    pub fn says(&self, id: usize, words: &[&str]) -> io::Result<String> {
+    pub fn wait_for_log_line(&self, id: usize, words: &[&str]) -> io::Result<String> {
         let (node, began) = (self.node(id), Instant::now());
         loop {
-            let said = node.said();
+            let said = node.log_output();
             if let Some(line) = said.lines().find(|line| words.iter().all(|word| line.contains(word))) {
                 println!("node {id} logged after {:?}: {line}", began.elapsed());
                 return Ok(line.to_owned());
             }
-            if began.elapsed() > PATIENCE {
+            if began.elapsed() > CLUSTER_TIMEOUT {
                 return Err(io::Error::other(format!("node {id} did not log {words:?}; its log is\n{said}")));
             }
             std::thread::sleep(Duration::from_millis(50));
@@ -397,10 +398,10 @@ impl Cluster {
         let began = Instant::now();
         let node = &mut self.nodes[id - 1];
         while let Some(process) = &mut node.process {
-            match process.ended()? {
+            match process.exit_status()? {
                 Some(status) if status.success() => node.process = None,
                 Some(status) => return Err(io::Error::other(format!("{status}\n{}", tail(&node.log())))),
-                None if began.elapsed() > PATIENCE => return Err(io::Error::other("the process did not exit")),
+                None if began.elapsed() > CLUSTER_TIMEOUT => return Err(io::Error::other("the process did not exit")),
                 None => std::thread::sleep(Duration::from_millis(10)),
             }
         }
@@ -422,7 +423,7 @@ impl Cluster {
         if status.success() { Ok(()) } else { Err(io::Error::other(format!("kill {signal}: {status}"))) }
     }
 
-    fn each_has_a_site(&mut self) -> io::Result<()> {
+    fn wait_for_sites(&mut self) -> io::Result<()> {
         let wanted = self.nodes.len();
         self.eventually("each node has a site", |client| {
             Ok(client.query("SELECT DISTINCT node FROM atoll.sites WHERE node IS NOT NULL")?.rows.len() == wanted)
@@ -433,11 +434,15 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails with the last error and the tail of every log if it does not hold within [`CLUSTER_TIMEOUT`].
-    pub fn eventually(&self, what: &str, mut is_so: impl FnMut(&mut Client) -> Result<bool, Error>) -> io::Result<()> {
+    pub fn eventually(
+        &self,
+        what: &str,
+        mut condition: impl FnMut(&mut Client) -> Result<bool, Error>,
+    ) -> io::Result<()> {
         let began = Instant::now();
         let mut problem = String::from("no");
-        while began.elapsed() < PATIENCE {
-            match self.connect().and_then(|mut client| is_so(&mut client)) {
+        while began.elapsed() < CLUSTER_TIMEOUT {
+            match self.connect().and_then(|mut client| condition(&mut client)) {
                 Ok(true) => {
                     println!("{what}: after {:?}", began.elapsed());
                     return Ok(());
@@ -447,7 +452,10 @@ impl Cluster {
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        Err(io::Error::other(format!("timed out after {PATIENCE:?} waiting until {what} ({problem})\n{}", self.logs())))
+        Err(io::Error::other(format!(
+            "timed out after {CLUSTER_TIMEOUT:?} waiting until {what} ({problem})\n{}",
+            self.logs()
+        )))
     }
 
     /// Returns the ID of the coordinator, as reported by the cluster.
@@ -479,7 +487,7 @@ fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails if faketime is not installed.
-pub fn clock(off: &str) -> io::Result<Settings> {
+pub fn clock_offset(off: &str) -> io::Result<Settings> {
     if Command::new("faketime").arg("--version").output().is_err() {
         return Err(io::Error::other("faketime is not installed; scripts/test installs it"));
     }
@@ -543,7 +551,7 @@ impl Server for Cluster {
 
     fn connect(&self) -> Result<Client, Error> {
         let mut last = None;
-        let first = self.turn.fetch_add(1, Ordering::Relaxed) % self.nodes.len().max(1);
+        let first = self.next_node.fetch_add(1, Ordering::Relaxed) % self.nodes.len().max(1);
         let (before, after) = self.nodes.split_at(first);
         for node in after.iter().chain(before).filter(|node| node.is_running()) {
             match node.connect() {

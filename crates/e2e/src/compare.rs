@@ -47,7 +47,7 @@ impl Kind {
 }
 
 /// Formats a value as test scripts write it.
-pub fn written(value: Option<&str>) -> String {
+pub fn format_value(value: Option<&str>) -> String {
     match value {
         None => "NULL".to_string(),
         Some("") => "(empty)".to_string(),
@@ -56,12 +56,12 @@ pub fn written(value: Option<&str>) -> String {
 }
 
 /// Formats a row as test scripts write it.
-pub fn written_row(row: &Row) -> String {
+pub fn format_row(row: &Row) -> String {
     if row.is_empty() {
         // PostgreSQL allows rows without columns, and a blank line would end the record.
         return "()".to_string();
     }
-    row.iter().map(|v| written(v.as_deref())).collect::<Vec<_>>().join(" | ")
+    row.iter().map(|v| format_value(v.as_deref())).collect::<Vec<_>>().join(" | ")
 }
 
 /// Returns true if two formatted values of a column of this kind are equal.
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn order_counts_only_where_it_is_asked_for() {
+    fn row_order_matters_only_when_requested() {
         let (a, b) = (vec!["1".to_string(), "2".to_string()], vec!["2".to_string(), "1".to_string()]);
         assert!(same_rows(&[Kind::Integer], &a, &b, false));
         assert!(!same_rows(&[Kind::Integer], &a, &b, true));

@@ -12,20 +12,20 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub struct Forwarder {
     address: SocketAddr,
-    way: Arc<Mutex<Way>>,
+    state: Arc<Mutex<ForwarderState>>,
 }
 
 #[derive(Debug)]
-struct Way {
+struct ForwarderState {
     /// The server to forward to. If `None`, new connections are closed immediately.
     target: Option<SocketAddr>,
     /// The text in a request that makes the forwarder break before the server receives it.
-    last: Option<&'static str>,
+    break_trigger: Option<&'static str>,
     /// The text that closes the next connection that sends it, and whether the server still receives it.
-    fatal: Option<(&'static str, bool)>,
+    close_trigger: Option<(&'static str, bool)>,
     /// Random loss of responses: the text to match, the percentage to drop and the random number generator.
-    lossy: Option<(&'static str, usize, Rng)>,
-    swallowed: usize,
+    response_loss: Option<(&'static str, usize, Rng)>,
+    dropped_responses: usize,
     connections: usize,
     is_silent: bool,
     open: Vec<TcpStream>,
@@ -39,14 +39,22 @@ impl Forwarder {
     pub fn to(target: SocketAddr) -> io::Result<Forwarder> {
         let listener = TcpListener::bind(loopback(0))?;
         let (target, open) = (Some(target), vec![]);
-        let way =
-            Way { target, last: None, fatal: None, lossy: None, swallowed: 0, connections: 0, is_silent: false, open };
-        let forwarder = Forwarder { address: listener.local_addr()?, way: Arc::new(Mutex::new(way)) };
+        let state = ForwarderState {
+            target,
+            break_trigger: None,
+            close_trigger: None,
+            response_loss: None,
+            dropped_responses: 0,
+            connections: 0,
+            is_silent: false,
+            open,
+        };
+        let forwarder = Forwarder { address: listener.local_addr()?, state: Arc::new(Mutex::new(state)) };
         let this = forwarder.clone();
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 // If the target is unreachable, the client's connection is simply closed.
-                let _ = this.join(client);
+                let _ = this.forward_connection(client);
             }
         });
         Ok(forwarder)
@@ -58,132 +66,137 @@ impl Forwarder {
     }
 
     /// Switches to another target and closes all open connections.
-    pub fn lead_to(&self, target: SocketAddr) {
-        self.way().turn(Some(target));
+    pub fn redirect_to(&self, target: SocketAddr) {
+        self.state().set_target(Some(target));
     }
 
     /// Breaks the forwarder as soon as a client sends `trigger`. The server receives neither that message nor any later
     /// one.
-    pub fn break_before(&self, last: &'static str) {
-        self.way().last = Some(last);
+    pub fn break_before(&self, trigger: &'static str) {
+        self.state().break_trigger = Some(trigger);
     }
 
     /// Stops forwarding and closes all open connections.
     pub fn break_now(&self) {
-        self.way().turn(None);
+        self.state().set_target(None);
     }
 
     /// Simulates a network partition by holding back all data and connection closures. Passing false delivers them
     /// late.
     pub fn silence(&self, is_silent: bool) {
-        self.way().is_silent = is_silent;
+        self.state().is_silent = is_silent;
     }
 
     /// Closes the next connection that sends `pattern`, without a response. `is_delivered` controls whether the server
     /// receives the message.
-    pub fn end_one_at(&self, words: &'static str, is_heard: bool) {
-        self.way().fatal = Some((words, is_heard));
+    pub fn close_next_at(&self, pattern: &'static str, is_delivered: bool) {
+        self.state().close_trigger = Some((pattern, is_delivered));
     }
 
     /// Drops `percent` percent of the responses that contain `pattern` and closes their connections.
-    pub fn swallow(&self, words: &'static str, percent: usize, rng: Rng) {
-        self.way().lossy = Some((words, percent, rng));
+    pub fn drop_responses(&self, pattern: &'static str, percent: usize, rng: Rng) {
+        self.state().response_loss = Some((pattern, percent, rng));
     }
 
     /// Returns the number of dropped responses.
-    pub fn swallowed(&self) -> usize {
-        self.way().swallowed
+    pub fn dropped_responses(&self) -> usize {
+        self.state().dropped_responses
     }
 
     /// Returns the number of connections that have been forwarded.
     pub fn connections(&self) -> usize {
-        self.way().connections
+        self.state().connections
     }
 
     /// Closes a random open connection.
-    pub fn end_any(&self, rng: &mut Rng) {
-        let way = self.way();
-        if !way.open.is_empty() {
+    pub fn close_random_connection(&self, rng: &mut Rng) {
+        let state = self.state();
+        if !state.open.is_empty() {
             // The connection may already be closed.
-            let _ = rng.pick(&way.open).shutdown(Shutdown::Both);
+            let _ = rng.pick(&state.open).shutdown(Shutdown::Both);
         }
     }
 
-    /// Cancels a pending [`Forwarder::end_one_at`].
-    pub fn spare(&self) {
-        self.way().fatal = None;
+    /// Cancels a pending [`Forwarder::close_next_at`].
+    pub fn cancel_close_trigger(&self) {
+        self.state().close_trigger = None;
     }
 
     /// Returns true if the forwarder has no target.
     pub fn is_broken(&self) -> bool {
-        self.way().target.is_none()
+        self.state().target.is_none()
     }
 
-    fn way(&self) -> MutexGuard<'_, Way> {
+    fn state(&self) -> MutexGuard<'_, ForwarderState> {
         // Every update leaves the state consistent, so poisoning can be ignored.
-        self.way.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn join(&self, client: TcpStream) -> io::Result<()> {
-        let mut way = self.way();
-        let Some(target) = way.target else { return Ok(()) };
+    fn forward_connection(&self, client: TcpStream) -> io::Result<()> {
+        let mut state = self.state();
+        let Some(target) = state.target else { return Ok(()) };
         let server = TcpStream::connect(target)?;
-        way.connections += 1;
-        way.open.retain(|stream| stream.peer_addr().is_ok());
-        for (from, to, asks) in [(&client, &server, true), (&server, &client, false)] {
+        state.connections += 1;
+        state.open.retain(|stream| stream.peer_addr().is_ok());
+        for (from, to, is_request) in [(&client, &server, true), (&server, &client, false)] {
             from.set_nodelay(true)?;
-            way.open.push(from.try_clone()?);
+            state.open.push(from.try_clone()?);
             let (this, from, to) = (self.clone(), from.try_clone()?, to.try_clone()?);
             std::thread::spawn(move || {
-                let _ = this.carry(&from, &to, asks);
-                this.await_sound();
+                let _ = this.forward(&from, &to, is_request);
+                this.wait_while_silent();
                 let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
             });
         }
         Ok(())
     }
 
-    fn await_sound(&self) {
-        while self.way().is_silent {
+    fn wait_while_silent(&self) {
+        while self.state().is_silent {
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
     /// Forwards one direction of a connection until it closes.
-    fn carry(&self, mut from: &TcpStream, mut to: &TcpStream, asks: bool) -> io::Result<()> {
+    fn forward(&self, mut from: &TcpStream, mut to: &TcpStream, is_request: bool) -> io::Result<()> {
         let mut chunk = vec![0; 64 * 1024];
         loop {
             // Clients send a short message in one write, so it arrives in one read.
-            let said = match from.read(&mut chunk)? {
+            let data = match from.read(&mut chunk)? {
                 0 => return Ok(()),
                 length => &chunk[..length],
             };
-            self.await_sound();
-            let has = |words: &str| said.windows(words.len()).any(|part| part == words.as_bytes());
-            let says = |words: &str| asks && has(words);
-            let mut way = self.way();
-            if !asks && way.lossy.as_mut().is_some_and(|(words, percent, rng)| has(words) && rng.chance(*percent)) {
-                way.swallowed += 1;
+            self.wait_while_silent();
+            let has = |pattern: &str| data.windows(pattern.len()).any(|part| part == pattern.as_bytes());
+            let request_contains = |pattern: &str| is_request && has(pattern);
+            let mut state = self.state();
+            if !is_request
+                && state
+                    .response_loss
+                    .as_mut()
+                    .is_some_and(|(pattern, percent, rng)| has(pattern) && rng.chance(*percent))
+            {
+                state.dropped_responses += 1;
                 return Ok(());
             }
-            if way.last.is_some_and(says) {
-                way.turn(None);
+            if state.break_trigger.is_some_and(request_contains) {
+                state.set_target(None);
                 return Ok(());
             }
-            let fatal = way.fatal.take_if(|(words, _)| says(words));
-            drop(way);
+            let fatal = state.close_trigger.take_if(|(pattern, _)| request_contains(pattern));
+            drop(state);
             match fatal {
-                None => to.write_all(said)?,
-                Some((_, true)) => return to.write_all(said),
+                None => to.write_all(data)?,
+                Some((_, true)) => return to.write_all(data),
                 Some((_, false)) => return Ok(()),
             }
         }
     }
 }
 
-impl Way {
-    fn turn(&mut self, target: Option<SocketAddr>) {
-        (self.target, self.last) = (target, None);
+impl ForwarderState {
+    fn set_target(&mut self, target: Option<SocketAddr>) {
+        (self.target, self.break_trigger) = (target, None);
         for stream in self.open.drain(..) {
             // The connection may already be closed.
             let _ = stream.shutdown(Shutdown::Both);

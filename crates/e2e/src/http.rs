@@ -7,11 +7,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// The time limit of a request, including its response.
-const PATIENCE: Duration = Duration::from_secs(120);
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// An HTTP response.
 #[derive(Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     /// The status code.
     pub status: u16,
     /// The header lines, without the status line.
@@ -20,7 +20,7 @@ pub struct Answer {
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl HttpResponse {
     /// Returns the body as text.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
@@ -44,16 +44,16 @@ impl Answer {
 ///
 /// # Errors
 /// If the connection fails, times out or breaks.
-pub fn request(address: SocketAddr, head: &[&str], body: &[u8]) -> io::Result<Answer> {
+pub fn request(address: SocketAddr, head: &[&str], body: &[u8]) -> io::Result<HttpResponse> {
     // The runtime gets a thread of its own, because some callers already run inside one.
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(async { tokio::time::timeout(PATIENCE, exchange(address, head, body)).await? })
+        runtime.block_on(async { tokio::time::timeout(READ_TIMEOUT, exchange(address, head, body)).await? })
     };
     std::thread::scope(|scope| scope.spawn(run).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
 }
 
-async fn exchange(address: SocketAddr, head: &[&str], body: &[u8]) -> io::Result<Answer> {
+async fn exchange(address: SocketAddr, head: &[&str], body: &[u8]) -> io::Result<HttpResponse> {
     let invalid = || io::Error::other(format!("invalid request head {head:?}"));
     let (first, headers) = head.split_first().ok_or_else(invalid)?;
     let (method, path) = first.split_once(' ').ok_or_else(invalid)?;
@@ -72,5 +72,5 @@ async fn exchange(address: SocketAddr, head: &[&str], body: &[u8]) -> io::Result
     let response = Connection::open(&address.to_string()).await?.request(request, body, usize::MAX).await?;
     let headers =
         response.headers().iter().map(|(name, value)| format!("{name}: {}", String::from_utf8_lossy(value.as_bytes())));
-    Ok(Answer { status: response.status().as_u16(), headers: headers.collect(), body: response.body().to_vec() })
+    Ok(HttpResponse { status: response.status().as_u16(), headers: headers.collect(), body: response.body().to_vec() })
 }

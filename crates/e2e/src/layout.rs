@@ -83,7 +83,7 @@ impl Layout {
 
     /// Returns true if `name` in a script condition selects this layout. Besides the layout's own name, `servers`
     /// selects layouts with external databases, `mysql` those that include MariaDB, and `atoll` all except PostgreSQL.
-    pub fn is_called(self, name: &str) -> bool {
+    pub fn matches_name(self, name: &str) -> bool {
         name == self.name()
             || (name == "servers" && self.has_servers())
             // These layouts group rows in the same way as `Hash` and differ only in placement.
@@ -94,7 +94,7 @@ impl Layout {
 
     /// Returns the statements that create the layout's sites. The first sites use the external databases at `urls`, and
     /// the rest are embedded.
-    pub fn preparation(self, urls: &[String]) -> Vec<String> {
+    pub fn setup_statements(self, urls: &[String]) -> Vec<String> {
         if matches!(self, Layout::PostgreSql | Layout::OneSite) {
             return vec![];
         }
@@ -125,13 +125,13 @@ impl Layout {
             return plain();
         }
         let appended = |clause: &str| vec![format!("{} {clause}", sql.trim_end().trim_end_matches(';'))];
-        let places = match self {
+        let placement = match self {
             Layout::OtherNode => "WITH (fragments = 3, sites = 's1')",
             _ => "WITH (fragments = 6, sites = 's1, s2, s3')",
         };
         let hash = || match table.key.as_slice() {
-            [] => appended(places),
-            key => appended(&format!("PARTITION BY HASH ({}) {places}", key.join(", "))),
+            [] => appended(placement),
+            key => appended(&format!("PARTITION BY HASH ({}) {placement}", key.join(", "))),
         };
         match (self, directive) {
             (Layout::Replicated, _) => appended("WITH (sites = 's1, s2, s3', replication = 'all')"),
@@ -310,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_key_is_found_in_columns_and_constraints() {
+    fn parses_primary_key_from_columns_and_constraints() {
         let t = CreateTable::parse("CREATE TABLE t (a int, b numeric(5,2) DEFAULT 1, PRIMARY KEY (a, b))")
             .expect("the statement should parse");
         assert_eq!((t.key, t.columns.len()), (vec!["a".to_string(), "b".to_string()], 2));

@@ -4,7 +4,6 @@
 //! expectations are validated against PostgreSQL first. This crate depends on no other workspace crate, so it can
 //! observe only what a user could.
 
-pub mod asking;
 pub mod bank;
 pub mod cluster;
 pub mod compare;
@@ -24,6 +23,7 @@ pub mod redis;
 pub mod rng;
 pub mod server;
 pub mod slt;
+pub mod sql_helpers;
 pub mod standby;
 pub mod wire;
 pub mod workload;

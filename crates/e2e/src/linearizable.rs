@@ -79,13 +79,13 @@ pub fn check(initial: i64, history: &[Call]) -> Result<(), String> {
     let mut furthest = admit(State { value: initial, open: vec![], next: 0 });
     let (mut stack, mut seen) = (vec![furthest.clone()], HashSet::new());
     while let Some(state) = stack.pop() {
-        let (answered, unknown): (Vec<usize>, Vec<usize>) =
+        let (completed, unknown): (Vec<usize>, Vec<usize>) =
             state.open.iter().partition(|at| calls[**at].ended.is_some());
-        if answered.is_empty() {
+        if completed.is_empty() {
             return Ok(());
         }
         // The stack pops the last entry first, which is the oldest completed call.
-        for at in unknown.into_iter().chain(answered.into_iter().rev()) {
+        for at in unknown.into_iter().chain(completed.into_iter().rev()) {
             let Some(value) = calls[at].op.after(state.value) else { continue };
             let open = state.open.iter().copied().filter(|other| *other != at).collect();
             let after = admit(State { value, open, next: state.next });
@@ -112,7 +112,7 @@ mod tests {
     /// The response time of a call whose outcome is unknown.
     const NEVER: u64 = u64::MAX;
 
-    fn holds(history: &[(u64, u64, Op)]) -> bool {
+    fn is_linearizable(history: &[(u64, u64, Op)]) -> bool {
         let call = |&(began, ended, op): &(u64, u64, Op)| Call {
             op,
             began: Duration::from_millis(began),
@@ -122,51 +122,57 @@ mod tests {
     }
 
     #[test]
-    fn calls_that_overlap_take_any_order() {
-        assert!(holds(&[]));
-        assert!(holds(&[(0, 9, Write(1)), (1, 2, Read(0)), (3, 4, Read(1))]));
-        assert!(holds(&[(0, 5, Write(1)), (1, 6, Write(2)), (7, 8, Read(1))]));
-        assert!(holds(&[(0, 5, Swap { from: 1, to: 2 }), (1, 6, Swap { from: 0, to: 1 }), (7, 8, Read(2))]));
-        assert!(holds(&[(0, 5, Mismatch(0)), (1, 6, Swap { from: 0, to: 1 })]));
+    fn overlapping_calls_can_take_effect_in_any_order() {
+        assert!(is_linearizable(&[]));
+        assert!(is_linearizable(&[(0, 9, Write(1)), (1, 2, Read(0)), (3, 4, Read(1))]));
+        assert!(is_linearizable(&[(0, 5, Write(1)), (1, 6, Write(2)), (7, 8, Read(1))]));
+        assert!(is_linearizable(&[(0, 5, Swap { from: 1, to: 2 }), (1, 6, Swap { from: 0, to: 1 }), (7, 8, Read(2))]));
+        assert!(is_linearizable(&[(0, 5, Mismatch(0)), (1, 6, Swap { from: 0, to: 1 })]));
     }
 
     #[test]
-    fn what_was_answered_holds() {
-        assert!(!holds(&[(0, 1, Read(7))]), "a value that was never written");
-        assert!(!holds(&[(0, 1, Read(1)), (2, 3, Write(1))]), "a value from the future");
-        assert!(!holds(&[(0, 1, Write(1)), (2, 3, Read(0))]), "a lost write");
-        assert!(!holds(&[(0, 9, Write(1)), (1, 2, Read(1)), (3, 4, Read(0))]), "a stale read");
+    fn rejects_non_linearizable_histories() {
+        assert!(!is_linearizable(&[(0, 1, Read(7))]), "a value that was never written");
+        assert!(!is_linearizable(&[(0, 1, Read(1)), (2, 3, Write(1))]), "a value from the future");
+        assert!(!is_linearizable(&[(0, 1, Write(1)), (2, 3, Read(0))]), "a lost write");
+        assert!(!is_linearizable(&[(0, 9, Write(1)), (1, 2, Read(1)), (3, 4, Read(0))]), "a stale read");
         assert!(
-            !holds(&[(0, 5, Swap { from: 0, to: 1 }), (1, 6, Swap { from: 0, to: 2 })]),
+            !is_linearizable(&[(0, 5, Swap { from: 0, to: 1 }), (1, 6, Swap { from: 0, to: 2 })]),
             "two successful swaps from the same value"
         );
-        assert!(!holds(&[(0, 1, Write(1)), (2, 3, Mismatch(1))]), "a mismatch although the value matched");
+        assert!(!is_linearizable(&[(0, 1, Write(1)), (2, 3, Mismatch(1))]), "a mismatch although the value matched");
     }
 
     #[test]
-    fn an_unknown_outcome_comes_late_or_never_but_once() {
-        assert!(holds(&[(0, NEVER, Write(1)), (1, 2, Read(0))]));
-        assert!(holds(&[(0, NEVER, Write(1)), (1, 2, Write(2)), (3, 4, Read(2)), (5, 6, Read(1))]));
-        assert!(holds(&[(0, NEVER, Swap { from: 5, to: 6 }), (1, 2, Read(0))]));
-        assert!(holds(&[(0, NEVER, Write(1)), (1, 2, Mismatch(0))]));
-        assert!(!holds(&[(0, NEVER, Write(1)), (1, 2, Read(1)), (3, 4, Read(0))]), "a write that was undone");
-        assert!(!holds(&[(0, NEVER, Write(1)), (1, 2, Read(1)), (3, 4, Write(2)), (5, 6, Read(1))]), "twice");
-        assert!(!holds(&[(0, NEVER, Swap { from: 5, to: 6 }), (1, 2, Read(6))]), "a swap without its expected value");
-        assert!(!holds(&[(0, 1, Read(1)), (2, NEVER, Write(1))]), "a write that took effect before its invocation");
+    fn indeterminate_call_takes_effect_at_most_once() {
+        assert!(is_linearizable(&[(0, NEVER, Write(1)), (1, 2, Read(0))]));
+        assert!(is_linearizable(&[(0, NEVER, Write(1)), (1, 2, Write(2)), (3, 4, Read(2)), (5, 6, Read(1))]));
+        assert!(is_linearizable(&[(0, NEVER, Swap { from: 5, to: 6 }), (1, 2, Read(0))]));
+        assert!(is_linearizable(&[(0, NEVER, Write(1)), (1, 2, Mismatch(0))]));
+        assert!(!is_linearizable(&[(0, NEVER, Write(1)), (1, 2, Read(1)), (3, 4, Read(0))]), "a write that was undone");
+        assert!(!is_linearizable(&[(0, NEVER, Write(1)), (1, 2, Read(1)), (3, 4, Write(2)), (5, 6, Read(1))]), "twice");
+        assert!(
+            !is_linearizable(&[(0, NEVER, Swap { from: 5, to: 6 }), (1, 2, Read(6))]),
+            "a swap without its expected value"
+        );
+        assert!(
+            !is_linearizable(&[(0, 1, Read(1)), (2, NEVER, Write(1))]),
+            "a write that took effect before its invocation"
+        );
     }
 
     #[test]
-    fn one_stale_read_is_found_among_thousands() {
+    fn finds_one_stale_read_in_long_history() {
         let (mut rng, mut value, mut history) = (Rng::new(1), 0, vec![]);
         for n in 1..=3000 {
-            let (moment, new) = (100 + 10 * n, n as i64);
+            let (time, new) = (100 + 10 * n, n as i64);
             let op = *rng.pick(&[Read(value), Write(new), Swap { from: value, to: new }, Mismatch(value - 1)]);
             value = op.after(value).expect("the operation should be valid for the current value");
-            let ended = if n % 700 == 0 { NEVER } else { moment + rng.bits() % 30 };
-            history.push((moment - rng.bits() % 30, ended, op));
+            let ended = if n % 700 == 0 { NEVER } else { time + rng.bits() % 30 };
+            history.push((time - rng.bits() % 30, ended, op));
         }
-        assert!(holds(&history));
+        assert!(is_linearizable(&history));
         history.push((20_000, 20_001, Read(0)));
-        assert!(!holds(&history));
+        assert!(!is_linearizable(&history));
     }
 }

@@ -189,7 +189,7 @@ impl MariaDb {
     ///
     /// # Errors
     /// Any file system error.
-    pub fn keep(&self, file: &std::path::Path, name: &str) -> io::Result<PathBuf> {
+    pub fn copy_in(&self, file: &std::path::Path, name: &str) -> io::Result<PathBuf> {
         use std::os::unix::fs::PermissionsExt as _;
         let to = self.directory.path().join(name);
         std::fs::copy(file, &to)?;
@@ -226,8 +226,8 @@ impl MariaDb {
         let mut process = Process::of(command.stdout(output.try_clone()?).stderr(output).spawn()?);
         let deadline = Instant::now() + Duration::from_secs(60);
         // The server is ready once it sends its handshake packet.
-        while !self.greets() {
-            if let Some(status) = process.ended()? {
+        while !self.sends_handshake() {
+            if let Some(status) = process.exit_status()? {
                 return Err(io::Error::other(format!("the server exited: {status}\n{}", tail(&log))));
             }
             if Instant::now() > deadline {
@@ -239,7 +239,7 @@ impl MariaDb {
         Ok(())
     }
 
-    fn greets(&self) -> bool {
+    fn sends_handshake(&self) -> bool {
         let Ok(mut stream) = TcpStream::connect(self.address) else { return false };
         let mut header = [0; 5];
         // The header consists of the packet length, the sequence number and the protocol version.

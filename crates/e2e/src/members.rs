@@ -3,10 +3,10 @@
 //! Invariants: the servers flush their commits to disk. Atoll reaches each member only through that member's own
 //! [`Forwarder`].
 
-use crate::asking::rows;
 use crate::forwarder::Forwarder;
 use crate::mariadb::{MariaDb, PASSWORD, USER};
 use crate::server::{Crash as _, PostgreSql, Server as _};
+use crate::sql_helpers::rows;
 use crate::wire::Client;
 use std::io;
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ pub struct Member {
     /// The database's name.
     pub database: String,
     /// The forwarder through which Atoll connects.
-    pub way: Forwarder,
+    pub forwarder: Forwarder,
 }
 
 impl Host {
@@ -73,14 +73,14 @@ impl Host {
     pub fn member(&self) -> Member {
         static MADE: AtomicU32 = AtomicU32::new(0);
         let database = format!("member{}", MADE.fetch_add(1, Ordering::Relaxed));
-        self.ask_server(&format!("CREATE DATABASE {database}"));
-        Member { database, way: Forwarder::to(self.address()).expect("a port should be free") }
+        self.query_server(&format!("CREATE DATABASE {database}"));
+        Member { database, forwarder: Forwarder::to(self.address()).expect("a port should be free") }
     }
 
     /// Returns the `CREATE SITE` statement for a member.
     pub fn create_site(&self, name: &str, member: &Member) -> String {
         let (engine, user) = self.either(("mysql", format!("{USER}:{PASSWORD}")), ("postgres", "postgres".to_owned()));
-        let url = format!("{engine}://{user}@{}/{}", member.way.address(), member.database);
+        let url = format!("{engine}://{user}@{}/{}", member.forwarder.address(), member.database);
         format!("CREATE SITE {name} ENGINE {engine} OPTIONS (url '{url}', pool_size '20')")
     }
 
@@ -88,7 +88,7 @@ impl Host {
     ///
     /// # Panics
     /// If the statement fails.
-    pub fn ask(&self, database: &str, sql: &str) -> Vec<String> {
+    pub fn query_directly(&self, database: &str, sql: &str) -> Vec<String> {
         match self {
             Host::MariaDb(server) => server.query(database, sql).unwrap_or_else(|e| panic!("{sql}: {e}")),
             Host::PostgreSql(server) => {
@@ -98,16 +98,16 @@ impl Host {
         }
     }
 
-    /// Like [`Host::ask`], for a statement that is not specific to a database.
-    pub fn ask_server(&self, sql: &str) -> Vec<String> {
-        self.ask(self.either("app", "postgres"), sql)
+    /// Like [`Host::query_directly`], for a statement that is not specific to a database.
+    pub fn query_server(&self, sql: &str) -> Vec<String> {
+        self.query_directly(self.either("app", "postgres"), sql)
     }
 
     /// Returns the schema-qualified names of all tables of a member.
     pub fn tables(&self, member: &Member) -> Vec<String> {
         let schemas = self.either("= database()", "IN ('atoll', 'public')");
         let all = "SELECT concat(table_schema, '.', table_name) FROM information_schema.tables";
-        self.ask(&member.database, &format!("{all} WHERE table_schema {schemas} ORDER BY 1"))
+        self.query_directly(&member.database, &format!("{all} WHERE table_schema {schemas} ORDER BY 1"))
     }
 
     /// Returns the tables that Atoll has created for fragments, excluding the group's log.
@@ -117,13 +117,13 @@ impl Host {
             "SELECT oid::regclass::text AS name, obj_description(oid, 'pg_class') AS about FROM pg_class WHERE relkind = 'r'",
         );
         let chosen = "about LIKE 'Atoll: fragment %' AND about NOT LIKE '% log of replica group %'";
-        self.ask(&member.database, &format!("SELECT name FROM ({all}) AS t WHERE {chosen} ORDER BY 1"))
+        self.query_directly(&member.database, &format!("SELECT name FROM ({all}) AS t WHERE {chosen} ORDER BY 1"))
     }
 
     /// Drops and recreates a member's database.
     pub fn wipe(&self, member: &Member) {
-        self.ask_server(&format!("DROP DATABASE {}{}", member.database, self.either("", " WITH (FORCE)")));
-        self.ask_server(&format!("CREATE DATABASE {}", member.database));
+        self.query_server(&format!("DROP DATABASE {}{}", member.database, self.either("", " WITH (FORCE)")));
+        self.query_server(&format!("CREATE DATABASE {}", member.database));
     }
 
     /// Sends a signal to all of the server's processes.

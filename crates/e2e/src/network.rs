@@ -13,11 +13,11 @@ use std::process::Command;
 
 /// A network namespace in which processes can be started and connections opened.
 #[derive(Debug)]
-pub struct Place {
+pub struct NetNamespace {
     namespace: File,
 }
 
-impl Place {
+impl NetNamespace {
     /// Creates a namespace.
     ///
     /// # Errors
@@ -28,19 +28,19 @@ impl Place {
             unshare(CloneFlags::CLONE_NEWNET)?;
             File::open("/proc/thread-self/ns/net")
         });
-        let place = Place { namespace: made.join().expect("the thread should not panic")? };
-        place.ip("link set lo up")?;
-        Ok(place)
+        let host = NetNamespace { namespace: made.join().expect("the thread should not panic")? };
+        host.ip("link set lo up")?;
+        Ok(host)
     }
 
     /// Runs `action` in the namespace. Processes and connections that it creates stay in the namespace.
     ///
     /// # Errors
     /// If the namespace cannot be entered.
-    pub fn within<T: Send>(&self, does: impl FnOnce() -> T + Send) -> io::Result<T> {
+    pub fn within<T: Send>(&self, action: impl FnOnce() -> T + Send) -> io::Result<T> {
         let there = || {
             setns(&self.namespace, CloneFlags::CLONE_NEWNET)?;
-            Ok(does())
+            Ok(action())
         };
         std::thread::scope(|scope| scope.spawn(there).join().expect("the action should not panic"))
     }
@@ -64,7 +64,7 @@ impl Place {
 /// The test network. Hosts are numbered from 1.
 #[derive(Debug)]
 pub struct Network {
-    router: Place,
+    router: NetNamespace,
 }
 
 impl Network {
@@ -73,7 +73,7 @@ impl Network {
     /// # Errors
     /// `PermissionDenied` if this user may not create namespaces.
     pub fn new() -> io::Result<Self> {
-        let router = Place::new()?;
+        let router = NetNamespace::new()?;
         // This file applies to the namespace of the thread that opens it.
         router.within(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "1"))??;
         Ok(Network { router })
@@ -88,16 +88,16 @@ impl Network {
     ///
     /// # Errors
     /// If the namespace or its link cannot be set up.
-    pub fn place(&self, id: usize) -> io::Result<Place> {
-        let (place, address) = (Place::new()?, Self::address(id));
-        let gate = Ipv4Addr::from(u32::from(address) + 1);
-        self.router.ip(&format!("link add to{id} type veth peer name eth0 netns {}", place.path()))?;
-        self.router.ip(&format!("address add {gate}/24 dev to{id}"))?;
+    pub fn add_host(&self, id: usize) -> io::Result<NetNamespace> {
+        let (host, address) = (NetNamespace::new()?, Self::address(id));
+        let gateway = Ipv4Addr::from(u32::from(address) + 1);
+        self.router.ip(&format!("link add to{id} type veth peer name eth0 netns {}", host.path()))?;
+        self.router.ip(&format!("address add {gateway}/24 dev to{id}"))?;
         self.router.ip(&format!("link set to{id} up"))?;
-        place.ip(&format!("address add {address}/24 dev eth0"))?;
-        place.ip("link set eth0 up")?;
-        place.ip(&format!("route add default via {gate}"))?;
-        Ok(place)
+        host.ip(&format!("address add {address}/24 dev eth0"))?;
+        host.ip("link set eth0 up")?;
+        host.ip(&format!("route add default via {gateway}"))?;
+        Ok(host)
     }
 
     /// Silently drops all packets from host `from` to host `to`. The reverse direction is unaffected.
@@ -116,7 +116,7 @@ impl Network {
         self.rule("delete", from, to)
     }
 
-    fn rule(&self, does: &str, from: usize, to: usize) -> io::Result<()> {
-        self.router.ip(&format!("rule {does} from {} to {} blackhole", Self::address(from), Self::address(to)))
+    fn rule(&self, action: &str, from: usize, to: usize) -> io::Result<()> {
+        self.router.ip(&format!("rule {action} from {} to {} blackhole", Self::address(from), Self::address(to)))
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// The timeout for the store to start.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A bucket in its own private store.
 #[derive(Debug)]
@@ -46,8 +46,8 @@ impl Bucket {
         let bucket = Bucket { _process: process, address, _directory: directory };
         let began = Instant::now();
         // Retry until the store is ready to create the bucket.
-        while !bucket.make()? {
-            if began.elapsed() > PATIENCE {
+        while !bucket.try_create()? {
+            if began.elapsed() > STARTUP_TIMEOUT {
                 let log = tail(&bucket._directory.path().join("log"));
                 return Err(io::Error::other(format!("the object store did not start\n{log}")));
             }
@@ -56,7 +56,7 @@ impl Bucket {
         Ok(Some(bucket))
     }
 
-    fn make(&self) -> io::Result<bool> {
+    fn try_create(&self) -> io::Result<bool> {
         let made = Command::new("curl")
             .args(["--silent", "--fail", "--max-time", "10", "--aws-sigv4", "aws:amz:us-east-1:s3"])
             .args(["--user", "key:secret", "--request", "PUT", &self.url()])

@@ -24,10 +24,10 @@ impl PgBouncer {
     /// # Errors
     /// If PgBouncer is not installed or does not start.
     pub fn to(server: &dyn Server) -> io::Result<Self> {
-        let mut places = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect::<Vec<_>>();
+        let mut directories = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect::<Vec<_>>();
         // Debian's package installs it in a directory that is only on root's PATH.
-        places.push("/usr/sbin".into());
-        let program = places.iter().map(|place| place.join("pgbouncer")).find(|file| file.exists());
+        directories.push("/usr/sbin".into());
+        let program = directories.iter().map(|directory| directory.join("pgbouncer")).find(|file| file.exists());
         let program: PathBuf = program.ok_or_else(|| io::Error::other("no PgBouncer found"))?;
         let directory = tempfile::Builder::new().prefix("atoll-pgbouncer-").tempdir()?;
         let address = loopback(free_port()?);

@@ -37,10 +37,10 @@ impl Proxy {
         let proxy = Proxy { address: listener.local_addr()?, damages, damaged };
         let this = proxy.clone();
         std::thread::spawn(move || {
-            for here in listener.incoming().flatten() {
+            for client in listener.incoming().flatten() {
                 // If the target is unreachable, the client's connection is simply closed.
-                if let Ok(there) = TcpStream::connect(target) {
-                    let _ = this.join(&here, &there);
+                if let Ok(server) = TcpStream::connect(target) {
+                    let _ = this.forward_connection(&client, &server);
                 }
             }
         });
@@ -62,13 +62,13 @@ impl Proxy {
         self.damaged.load(Ordering::Relaxed)
     }
 
-    fn join(&self, here: &TcpStream, there: &TcpStream) -> io::Result<()> {
-        here.set_nodelay(true)?;
-        there.set_nodelay(true)?;
-        for (from, to, preface) in [(here, there, PREFACE), (there, here, 0)] {
+    fn forward_connection(&self, client: &TcpStream, server: &TcpStream) -> io::Result<()> {
+        client.set_nodelay(true)?;
+        server.set_nodelay(true)?;
+        for (from, to, preface) in [(client, server, PREFACE), (server, client, 0)] {
             let (this, from, to) = (self.clone(), from.try_clone()?, to.try_clone()?);
             std::thread::spawn(move || {
-                let _ = this.carry(&from, &to, preface);
+                let _ = this.forward(&from, &to, preface);
                 let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
             });
         }
@@ -76,7 +76,7 @@ impl Proxy {
     }
 
     /// Forwards one direction of a connection frame by frame until it closes.
-    fn carry(&self, mut from: &TcpStream, mut to: &TcpStream, preface: usize) -> io::Result<()> {
+    fn forward(&self, mut from: &TcpStream, mut to: &TcpStream, preface: usize) -> io::Result<()> {
         const PAUSE: Duration = Duration::from_millis(400);
         let (mut frame, mut last) = (vec![0; preface], Instant::now());
         from.read_exact(&mut frame)?;

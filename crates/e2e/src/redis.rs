@@ -37,7 +37,7 @@ impl Redis {
         let child = Command::new("redis-server").args(flags).stdout(Stdio::null()).spawn();
         self.process = Some(Process(child.expect("redis-server should be installed")));
         let began = Instant::now();
-        while self.ask(&["PING"]).trim() != "PONG" {
+        while self.run_command(&["PING"]).trim() != "PONG" {
             assert!(began.elapsed() < Duration::from_secs(30), "Redis did not start");
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -52,7 +52,7 @@ impl Redis {
     ///
     /// # Panics
     /// If `redis-cli` is not installed.
-    pub fn ask(&self, command: &[&str]) -> String {
+    pub fn run_command(&self, command: &[&str]) -> String {
         let output =
             Command::new("redis-cli").env("REDISCLI_AUTH", "secret").args(["-p", &self.port]).args(command).output();
         String::from_utf8_lossy(&output.expect("redis-cli should be installed").stdout).into_owned()

@@ -64,7 +64,7 @@ impl Process {
     }
 
     /// Returns the exit status if the process has exited.
-    pub(crate) fn ended(&mut self) -> io::Result<Option<std::process::ExitStatus>> {
+    pub(crate) fn exit_status(&mut self) -> io::Result<Option<std::process::ExitStatus>> {
         self.0.try_wait()
     }
 }
@@ -101,7 +101,7 @@ pub(crate) fn loopback(port: u16) -> SocketAddr {
 }
 
 /// Reconnects until the server responds to a query, its process exits, or a minute has passed.
-pub(crate) fn await_answer(
+pub(crate) fn wait_until_ready(
     process: &mut Process,
     log: &Path,
     connect: impl Fn() -> Result<Client, Error>,
@@ -283,7 +283,7 @@ impl Crash for PostgreSql {
                 .stderr(output)
                 .spawn()?,
         );
-        await_answer(&mut process, &log, || Client::connect(self.address, "postgres", "postgres"))?;
+        wait_until_ready(&mut process, &log, || Client::connect(self.address, "postgres", "postgres"))?;
         self.process = Some(process);
         Ok(())
     }
@@ -417,7 +417,7 @@ impl Atoll {
                 .stderr(output)
                 .spawn()?,
         );
-        await_answer(&mut process, &log, || Client::connect(self.sql, "atoll", "atoll"))?;
+        wait_until_ready(&mut process, &log, || Client::connect(self.sql, "atoll", "atoll"))?;
         self.process = Some(process);
         Ok(())
     }
@@ -496,9 +496,9 @@ impl Atoll {
     /// # Panics
     /// If the server does not respond.
     pub fn metric(&self, series: &str) -> f64 {
-        let answer =
+        let response =
             crate::http::request(self.http_address(), &["GET /metrics"], b"").expect("the server should respond");
-        String::from_utf8_lossy(&answer.body)
+        String::from_utf8_lossy(&response.body)
             .lines()
             .find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
             .unwrap_or(0.0)

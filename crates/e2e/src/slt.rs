@@ -9,7 +9,7 @@
 //!
 //! The values in a row are separated by ` | `. NULL is written as `NULL` and an empty string as `(empty)`.
 
-use crate::compare::{Kind, same_rows, written_row};
+use crate::compare::{Kind, format_row, same_rows};
 use crate::layout::Layout;
 use crate::server::Server;
 use crate::wire::{Client, Error, Protocol, Reply};
@@ -55,7 +55,7 @@ enum Expected {
 #[derive(Debug)]
 pub struct Failure {
     /// The record's location, as `file:line`.
-    pub place: String,
+    pub location: String,
     /// The statement.
     pub sql: String,
     /// The expected and the actual result, formatted for display.
@@ -72,8 +72,8 @@ impl Script {
         let mut script = Script { path: path.to_path_buf(), except: Vec::new(), items: Vec::new() };
         let mut lines = text.lines().enumerate().peekable();
         let (mut conditions, mut connection) = (Vec::new(), None);
-        while let Some((at, line)) = lines.next() {
-            let place = || format!("{}:{}", path.display(), at + 1);
+        while let Some((index, line)) = lines.next() {
+            let location = || format!("{}:{}", path.display(), index + 1);
             let words: Vec<&str> = line.split_whitespace().collect();
             match words.as_slice() {
                 ["except", names @ ..] => {
@@ -112,17 +112,19 @@ impl Script {
             let expected = match words.as_slice() {
                 ["run"] => Expected::Unknown,
                 ["statement", "ok"] => Expected::Ok,
-                ["statement", "count", n] => Expected::Count(n.parse().unwrap_or_else(|_| panic!("{}: {n}", place()))),
+                ["statement", "count", n] => {
+                    Expected::Count(n.parse().unwrap_or_else(|_| panic!("{}: {n}", location())))
+                }
                 ["statement", "error", sqlstate] => Expected::Error((*sqlstate).to_string()),
                 ["query", kinds, sort @ ..] => Expected::Rows {
                     kinds: kinds.chars().filter_map(Kind::from_letter).collect(),
                     ordered: sort.is_empty(),
                     rows,
                 },
-                _ => panic!("{}: invalid record header: {line}", place()),
+                _ => panic!("{}: invalid record header: {line}", location()),
             };
             script.items.push(Item::Record(Record {
-                line: at + 1,
+                line: index + 1,
                 conditions: std::mem::take(&mut conditions),
                 connection: connection.take(),
                 sql: sql.join("\n"),
@@ -134,7 +136,7 @@ impl Script {
 
     /// Returns true if the script applies to `layout`.
     pub fn is_for(&self, layout: Layout) -> bool {
-        !self.except.iter().any(|name| layout.is_called(name))
+        !self.except.iter().any(|name| layout.matches_name(name))
     }
 
     /// Runs the script on an empty server, using the sites at `urls`. Returns the number of records run and the
@@ -150,9 +152,9 @@ impl Script {
         let (mut count, mut failures) = (0, Vec::new());
         let mut fail = |line: usize, sql: &str, difference: String| {
             let file = self.path.file_name().unwrap_or_default().to_string_lossy();
-            failures.push(Failure { place: format!("{file}:{line}"), sql: sql.to_string(), difference });
+            failures.push(Failure { location: format!("{file}:{line}"), sql: sql.to_string(), difference });
         };
-        for sql in layout.preparation(urls) {
+        for sql in layout.setup_statements(urls) {
             if let Err(e) = session.connection("").and_then(|c| c.query(&sql)) {
                 fail(0, &sql, format!("  got: {e}"));
                 return (0, failures);
@@ -160,17 +162,17 @@ impl Script {
         }
         for record in self.records(layout) {
             count += 1;
-            let answer = session.run(record);
-            let found = found(&answer, &record.sql);
-            if !found.meets(&record.expected) {
-                let text = |e: &Expected| format!("{}{}", head(e), body(e, "           "));
-                let mut difference = format!("  expected {}\n  got      {}", text(&record.expected), text(&found));
-                if let Err(e) = &answer {
+            let result = session.run(record);
+            let actual = to_expectation(&result, &record.sql);
+            if !actual.satisfies(&record.expected) {
+                let text = |e: &Expected| format!("{}{}", format_header(e), format_rows(e, "           "));
+                let mut difference = format!("  expected {}\n  got      {}", text(&record.expected), text(&actual));
+                if let Err(e) = &result {
                     let _ = write!(difference, "\n           {e}");
                 }
                 fail(record.line, &record.sql, difference);
             }
-            if matches!(answer, Err(Error::Io(_))) {
+            if matches!(result, Err(Error::Io(_))) {
                 // Reconnect, because the remaining records would otherwise fail or hang.
                 session.connections.clear();
             }
@@ -192,9 +194,9 @@ impl Script {
                 }
                 Item::Record(record) => {
                     if record.is_for(Layout::PostgreSql) {
-                        let answer = session.run(record);
-                        assert!(!matches!(answer, Err(Error::Io(_))), "{}: {answer:?}", record.sql);
-                        record.expected = found(&answer, &record.sql);
+                        let result = session.run(record);
+                        assert!(!matches!(result, Err(Error::Io(_))), "{}: {result:?}", record.sql);
+                        record.expected = to_expectation(&result, &record.sql);
                     }
                     for (only, name) in &record.conditions {
                         let _ = writeln!(text, "{} {name}", if *only { "onlyif" } else { "skipif" });
@@ -202,7 +204,13 @@ impl Script {
                     if let Some(name) = &record.connection {
                         let _ = writeln!(text, "connection {name}");
                     }
-                    let _ = writeln!(text, "{}\n{}{}", head(&record.expected), record.sql, body(&record.expected, ""));
+                    let _ = writeln!(
+                        text,
+                        "{}\n{}{}",
+                        format_header(&record.expected),
+                        record.sql,
+                        format_rows(&record.expected, "")
+                    );
                 }
             }
         }
@@ -219,7 +227,7 @@ impl Script {
 
 impl Record {
     fn is_for(&self, layout: Layout) -> bool {
-        self.conditions.iter().all(|(only, name)| layout.is_called(name) == *only)
+        self.conditions.iter().all(|(only, name)| layout.matches_name(name) == *only)
     }
 }
 
@@ -248,18 +256,18 @@ impl<'a> Session<'a> {
         let connection = self.connection(record.connection.as_deref().unwrap_or_default())?;
         let mut reply = Reply::default();
         for (n, sql) in layout.rewrite(&record.sql).iter().enumerate() {
-            let answer = connection.run(sql, protocol)?;
+            let result = connection.run(sql, protocol)?;
             // Any statements after the first were added by the layout, so their results are ignored.
             if n == 0 {
-                reply = answer;
+                reply = result;
             }
         }
         Ok(reply)
     }
 }
 
-fn found(answer: &Result<Reply, Error>, sql: &str) -> Expected {
-    match answer {
+fn to_expectation(result: &Result<Reply, Error>, sql: &str) -> Expected {
+    match result {
         Err(Error::Io(_)) => Expected::Error("connection lost".to_string()),
         Err(Error::Sql { sqlstate, .. }) => Expected::Error(sqlstate.clone()),
         Ok(reply) => match &reply.columns {
@@ -267,7 +275,7 @@ fn found(answer: &Result<Reply, Error>, sql: &str) -> Expected {
                 kinds: columns.iter().map(|c| Kind::of(c.type_oid)).collect(),
                 ordered: is_ordered(sql),
                 rows: {
-                    let mut rows: Vec<String> = reply.rows.iter().map(written_row).collect();
+                    let mut rows: Vec<String> = reply.rows.iter().map(format_row).collect();
                     if !is_ordered(sql) {
                         rows.sort();
                     }
@@ -302,7 +310,7 @@ fn is_ordered(sql: &str) -> bool {
 }
 
 impl Expected {
-    fn meets(&self, expected: &Expected) -> bool {
+    fn satisfies(&self, expected: &Expected) -> bool {
         match (self, expected) {
             (
                 Expected::Rows { kinds, rows, .. },
@@ -313,7 +321,7 @@ impl Expected {
     }
 }
 
-fn head(expected: &Expected) -> String {
+fn format_header(expected: &Expected) -> String {
     match expected {
         Expected::Unknown => "run".to_string(),
         Expected::Ok => "statement ok".to_string(),
@@ -328,7 +336,7 @@ fn head(expected: &Expected) -> String {
     }
 }
 
-fn body(expected: &Expected, indent: &str) -> String {
+fn format_rows(expected: &Expected, indent: &str) -> String {
     let Expected::Rows { rows, .. } = expected else {
         return String::new();
     };
@@ -345,12 +353,12 @@ fn body(expected: &Expected, indent: &str) -> String {
 /// Panics if the directory cannot be read.
 pub fn scripts() -> Vec<PathBuf> {
     let directory = crate::repository().join("tests/slt");
-    let chosen = std::env::var("ATOLL_SLT").unwrap_or_default();
+    let name_filter = std::env::var("ATOLL_SLT").unwrap_or_default();
     let mut paths: Vec<PathBuf> = std::fs::read_dir(&directory)
         .unwrap_or_else(|e| panic!("{}: {e}", directory.display()))
         .flatten()
         .map(|entry| entry.path())
-        .filter(|p| p.extension().is_some_and(|e| e == "slt") && p.to_string_lossy().contains(&chosen))
+        .filter(|p| p.extension().is_some_and(|e| e == "slt") && p.to_string_lossy().contains(&name_filter))
         .collect();
     paths.sort();
     paths

@@ -1,9 +1,9 @@
 //! A streaming standby of a test PostgreSQL server, for failover tests.
 
-use crate::asking::{connect, rows};
 use crate::server::{
-    PostgreSql, Process, Server, await_answer, free_port, loopback, postgres_programs, server_account,
+    PostgreSql, Process, Server, free_port, loopback, postgres_programs, server_account, wait_until_ready,
 };
+use crate::sql_helpers::{connect, rows};
 use crate::wire::Client;
 use std::fs::File;
 use std::io;
@@ -28,11 +28,11 @@ impl Standby {
     ///
     /// # Panics
     /// Panics if the backup fails or the standby does not start.
-    pub fn of(primary: &PostgreSql) -> Self {
-        Self::try_of(primary).unwrap_or_else(|e| panic!("could not start PostgreSQL standby: {e}"))
+    pub fn start(primary: &PostgreSql) -> Self {
+        Self::try_start(primary).unwrap_or_else(|e| panic!("could not start PostgreSQL standby: {e}"))
     }
 
-    fn try_of(primary: &PostgreSql) -> io::Result<Self> {
+    fn try_start(primary: &PostgreSql) -> io::Result<Self> {
         let directory = tempfile::Builder::new().prefix("atoll-standby-").tempdir()?;
         if let Some((uid, gid)) = server_account()? {
             std::os::unix::fs::chown(directory.path(), Some(uid), Some(gid))?;
@@ -56,7 +56,7 @@ impl Standby {
                 .stderr(output)
                 .spawn()?,
         );
-        await_answer(&mut process, &log, || Client::connect(address, "postgres", "postgres"))?;
+        wait_until_ready(&mut process, &log, || Client::connect(address, "postgres", "postgres"))?;
         Ok(Standby { process: Some(process), directory, address, database: primary.database().to_owned() })
     }
 
@@ -65,9 +65,9 @@ impl Standby {
     /// # Panics
     /// Panics if this takes longer than a minute.
     pub fn catch_up(&self, primary: &PostgreSql) {
-        let done = rows(&mut connect(primary), "SELECT pg_current_wal_flush_lsn()").remove(0);
-        let (mut here, deadline) = (connect(self), Instant::now() + Duration::from_secs(60));
-        while rows(&mut here, &format!("SELECT pg_last_wal_replay_lsn() >= '{done}'")) != ["t"] {
+        let flushed_lsn = rows(&mut connect(primary), "SELECT pg_current_wal_flush_lsn()").remove(0);
+        let (mut standby, deadline) = (connect(self), Instant::now() + Duration::from_secs(60));
+        while rows(&mut standby, &format!("SELECT pg_last_wal_replay_lsn() >= '{flushed_lsn}'")) != ["t"] {
             assert!(Instant::now() < deadline, "timed out waiting for the standby to catch up");
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -120,7 +120,7 @@ impl Drop for Standby {
         // SIGINT requests a fast shutdown, which also terminates the child processes.
         let _ = Command::new("kill").args(["-INT", &process.id().to_string()]).status();
         let deadline = Instant::now() + Duration::from_secs(10);
-        while Instant::now() < deadline && matches!(process.ended(), Ok(None)) {
+        while Instant::now() < deadline && matches!(process.exit_status(), Ok(None)) {
             std::thread::sleep(Duration::from_millis(10));
         }
         if std::thread::panicking() {

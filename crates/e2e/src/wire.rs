@@ -113,7 +113,7 @@ impl Client {
         let parameters = [("user", user), ("database", database), ("client_encoding", "UTF8")];
         frontend::startup_message(parameters, &mut client.output)?;
         client.flush()?;
-        client.collect()?;
+        client.read_response()?;
         Ok(client)
     }
 
@@ -147,7 +147,7 @@ impl Client {
     pub fn query(&mut self, sql: &str) -> Result<Reply, Error> {
         frontend::query(sql, &mut self.output)?;
         self.flush()?;
-        self.collect()
+        self.read_response()
     }
 
     /// Runs one statement with the given protocol.
@@ -195,7 +195,7 @@ impl Client {
         frontend::execute("", 0, &mut self.output)?;
         frontend::sync(&mut self.output);
         self.flush()?;
-        self.collect()
+        self.read_response()
     }
 
     /// Runs `COPY ... FROM STDIN` and sends `data` as its input.
@@ -206,8 +206,8 @@ impl Client {
             match self.receive()? {
                 backend::Message::CopyInResponse(_) => break,
                 backend::Message::ErrorResponse(body) => {
-                    let error = self.refusal(&body)?;
-                    self.until_ready()?;
+                    let error = self.parse_error_response(&body)?;
+                    self.skip_until_ready()?;
                     return Err(error);
                 }
                 _ => {}
@@ -219,7 +219,7 @@ impl Client {
         }
         frontend::copy_done(&mut self.output);
         self.flush()?;
-        self.collect()
+        self.read_response()
     }
 
     /// Runs `COPY ... TO STDOUT` and returns all of its output.
@@ -230,7 +230,7 @@ impl Client {
         loop {
             match self.receive()? {
                 backend::Message::CopyData(body) => data.extend_from_slice(body.data()),
-                backend::Message::ErrorResponse(body) => error = Some(self.refusal(&body)?),
+                backend::Message::ErrorResponse(body) => error = Some(self.parse_error_response(&body)?),
                 backend::Message::ReadyForQuery(body) => {
                     self.status = body.status();
                     return error.map_or(Ok(data), Err);
@@ -271,7 +271,7 @@ impl Client {
         }
     }
 
-    fn until_ready(&mut self) -> io::Result<()> {
+    fn skip_until_ready(&mut self) -> io::Result<()> {
         loop {
             if let backend::Message::ReadyForQuery(body) = self.receive()? {
                 self.status = body.status();
@@ -282,14 +282,14 @@ impl Client {
 
     /// Reads a response up to `ReadyForQuery`, or until the connection closes, as it does after a fatal error at
     /// startup.
-    fn collect(&mut self) -> Result<Reply, Error> {
+    fn read_response(&mut self) -> Result<Reply, Error> {
         let mut reply = Reply::default();
         let mut error = None;
         self.notices.clear();
         loop {
             let message = match self.receive() {
                 Ok(message) => message,
-                Err(broken) => return Err(error.unwrap_or(Error::Io(broken))),
+                Err(io_error) => return Err(error.unwrap_or(Error::Io(io_error))),
             };
             match message {
                 backend::Message::RowDescription(body) => {
@@ -308,7 +308,7 @@ impl Client {
                 }
                 backend::Message::CommandComplete(body) => reply.tag = body.tag()?.to_string(),
                 backend::Message::BackendKeyData(body) => self.key = Some((body.process_id(), body.secret_key())),
-                backend::Message::ErrorResponse(body) => error = Some(self.refusal(&body)?),
+                backend::Message::ErrorResponse(body) => error = Some(self.parse_error_response(&body)?),
                 backend::Message::NoticeResponse(body) => {
                     let message = body.fields().find(|field| Ok(field.type_() == b'M'))?;
                     self.notices.extend(message.map(|field| String::from_utf8_lossy(field.value_bytes()).into_owned()));
@@ -327,7 +327,7 @@ impl Client {
         }
     }
 
-    fn refusal(&mut self, body: &backend::ErrorResponseBody) -> io::Result<Error> {
+    fn parse_error_response(&mut self, body: &backend::ErrorResponseBody) -> io::Result<Error> {
         let (mut sqlstate, mut message) = (String::new(), String::new());
         self.advice.clear();
         self.constraint = None;

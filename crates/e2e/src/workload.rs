@@ -4,11 +4,11 @@
 //! Invariant: an outcome counts as unknown only if the connection broke or the server reported it as unknown. A
 //! transaction that failed with any other error must have no effect.
 
-use crate::asking::rows;
 use crate::bank::{TOTAL, Teller, is_interrupted, is_transient};
-use crate::cluster::PATIENCE;
+use crate::cluster::CLUSTER_TIMEOUT;
 use crate::linearizable::{self, Call, Op};
 use crate::rng::Rng;
+use crate::sql_helpers::rows;
 use crate::wire::{Client, Error};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -21,7 +21,7 @@ const STRIDE: i64 = 100_000_000;
 /// The workload of one client.
 pub trait Worker: Send {
     /// Returns a statement to run at the start of each session, if any.
-    fn setting(&self) -> Option<&'static str> {
+    fn session_setup_sql(&self) -> Option<&'static str> {
         None
     }
 
@@ -33,7 +33,7 @@ pub trait Worker: Send {
 }
 
 /// Returns true if a commit that failed with `error` may have succeeded anyway.
-pub fn is_unknown(error: &Error) -> bool {
+pub fn is_outcome_unknown(error: &Error) -> bool {
     error.sqlstate().is_none_or(|sqlstate| sqlstate == "40003" || sqlstate.starts_with("57P"))
 }
 
@@ -48,27 +48,27 @@ pub struct Load {
 impl Load {
     /// Runs the workers while `scenario` executes. `connect` opens a connection for the worker with the given index.
     /// Returns one line for each error that a fault cannot explain, up to five per worker.
-    pub fn during(
+    pub fn run_during(
         workers: Vec<&mut dyn Worker>,
         connect: &(dyn Fn(usize) -> Result<Client, Error> + Sync),
-        happens: impl FnOnce(&Load),
+        scenario: impl FnOnce(&Load),
     ) -> Vec<String> {
         /// Drop guard that stops the workers even after a panic. Otherwise the thread scope would wait for them
         /// forever.
-        struct Stop<'a>(&'a Load);
-        impl Drop for Stop<'_> {
+        struct StopOnDrop<'a>(&'a Load);
+        impl Drop for StopOnDrop<'_> {
             fn drop(&mut self) {
                 self.0.stop.store(true, Ordering::Relaxed);
             }
         }
         let load = &Load { steps: workers.iter().map(|_| AtomicUsize::new(0)).collect(), stop: AtomicBool::new(false) };
         std::thread::scope(|scope| {
-            let stop = Stop(load);
-            let begin = |(at, worker)| scope.spawn(move || load.work(at, worker, connect));
+            let stop = StopOnDrop(load);
+            let begin = |(index, worker)| scope.spawn(move || load.run_worker(index, worker, connect));
             let threads: Vec<_> = workers.into_iter().enumerate().map(begin).collect();
-            load.goes_on();
-            happens(load);
-            load.goes_on();
+            load.wait_for_progress();
+            scenario(load);
+            load.wait_for_progress();
             drop(stop);
             println!("transactions per client: {:?}", load.steps);
             threads.into_iter().flat_map(|thread| thread.join().expect("client thread should not panic")).collect()
@@ -78,32 +78,32 @@ impl Load {
     /// Waits until every worker has completed a transaction that started after this call.
     ///
     /// # Panics
-    /// Panics if this takes longer than [`PATIENCE`].
-    pub fn goes_on(&self) {
+    /// Panics if this takes longer than [`CLUSTER_TIMEOUT`].
+    pub fn wait_for_progress(&self) {
         let (began, before) = (Instant::now(), self.steps.iter().map(|steps| steps.load(Ordering::Relaxed)));
-        for (at, before) in before.collect::<Vec<_>>().into_iter().enumerate() {
-            while self.steps[at].load(Ordering::Relaxed) < before + 2 {
-                assert!(began.elapsed() < PATIENCE, "client {at} made no progress");
+        for (index, before) in before.collect::<Vec<_>>().into_iter().enumerate() {
+            while self.steps[index].load(Ordering::Relaxed) < before + 2 {
+                assert!(began.elapsed() < CLUSTER_TIMEOUT, "client {index} made no progress");
                 std::thread::sleep(Duration::from_millis(5));
             }
         }
     }
 
-    fn work(
+    fn run_worker(
         &self,
-        at: usize,
+        index: usize,
         worker: &mut dyn Worker,
         connect: &dyn Fn(usize) -> Result<Client, Error>,
     ) -> Vec<String> {
-        let (mut session, mut strange, mut errors) = (None, BTreeSet::new(), BTreeMap::new());
+        let (mut session, mut unexpected, mut errors) = (None, BTreeSet::new(), BTreeMap::new());
         while !self.stop.load(Ordering::Relaxed) {
             // Leave CPU time for the failure detectors.
             std::thread::sleep(Duration::from_millis(5));
-            let Ok(mut client) = session.take().map_or_else(|| begin_session(connect(at)?, worker), Ok) else {
+            let Ok(mut client) = session.take().map_or_else(|| begin_session(connect(index)?, worker), Ok) else {
                 continue;
             };
             let Err(error) = worker.step(&mut client) else {
-                self.steps[at].fetch_add(1, Ordering::Relaxed);
+                self.steps[index].fetch_add(1, Ordering::Relaxed);
                 session = Some(client);
                 continue;
             };
@@ -112,29 +112,29 @@ impl Load {
                 Error::Sql { sqlstate, .. } => is_transient(sqlstate) || is_interrupted(sqlstate),
             };
             if !is_expected {
-                strange.insert(format!("client {at}: {error} {}", client.advice()));
+                unexpected.insert(format!("client {index}: {error} {}", client.advice()));
             }
             errors.entry(error.sqlstate().map(str::to_owned)).or_insert((0, error.to_string())).0 += 1;
             session = (error.sqlstate().is_some() && client.query("ROLLBACK").is_ok()).then_some(client);
         }
         for (count, first) in errors.values() {
-            println!("client {at}: {count} errors like {first}");
+            println!("client {index}: {count} errors like {first}");
         }
-        strange.into_iter().take(5).collect()
+        unexpected.into_iter().take(5).collect()
     }
 }
 
 fn begin_session(mut client: Client, worker: &dyn Worker) -> Result<Client, Error> {
-    client.set_timeout(PATIENCE)?;
+    client.set_timeout(CLUSTER_TIMEOUT)?;
     // The lock timeout breaks deadlocks that span several sites.
     client.query("SET lock_timeout = '1s'")?;
-    worker.setting().map(|sql| client.query(sql)).transpose()?;
+    worker.session_setup_sql().map(|sql| client.query(sql)).transpose()?;
     Ok(client)
 }
 
-const AT_FOLLOWERS: &str = "SET atoll.read_consistency = 'follower'";
+const SET_FOLLOWER_READS: &str = "SET atoll.read_consistency = 'follower'";
 
-fn number(client: &mut Client, sql: &str) -> Result<i64, Error> {
+fn query_number(client: &mut Client, sql: &str) -> Result<i64, Error> {
     // If there is not exactly one value, return a number that no client ever writes.
     Ok(client.query(sql)?.scalar().and_then(|text| text.parse().ok()).unwrap_or(i64::MIN))
 }
@@ -148,29 +148,29 @@ pub struct Registers {
 }
 
 impl Registers {
-    const AT_A_TIME: usize = 3;
+    const ACTIVE_KEYS: usize = 3;
 
-    /// Creates the table on `site`, with enough rows for `turns` calls to [`Registers::turn`].
+    /// Creates the table on `site`, with enough rows for `turns` calls to [`Registers::rotate_keys`].
     pub fn create(client: &mut Client, site: &str, turns: usize) -> Self {
-        let last = (turns + 1) * Self::AT_A_TIME - 1;
+        let last = (turns + 1) * Self::ACTIVE_KEYS - 1;
         rows(client, &format!("CREATE TABLE registers (id int PRIMARY KEY, value bigint NOT NULL) TABLESPACE {site}"));
         rows(client, &format!("INSERT INTO registers SELECT g, 0 FROM generate_series(0, {last}) g"));
         Registers { start: Instant::now(), generation: AtomicUsize::new(0) }
     }
 
     /// Switches the clients to the next set of rows.
-    pub fn turn(&self) {
+    pub fn rotate_keys(&self) {
         self.generation.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns a client that performs reads, writes and compare-and-swap operations. `number` starts at 1.
-    pub fn client(&self, number: i64, seed: u64) -> Caller<'_> {
+    pub fn client(&self, number: i64, seed: u64) -> RegisterClient<'_> {
         let rng = Rng::new(seed ^ (number << 32) as u64);
-        Caller {
+        RegisterClient {
             registers: self,
             rng,
             next: number * STRIDE,
-            is_at_followers: false,
+            reads_from_followers: false,
             seen: BTreeMap::new(),
             calls: vec![],
         }
@@ -178,15 +178,15 @@ impl Registers {
 
     /// Checks that each register's history, ending with its current value, is linearizable. Returns one line per
     /// violation.
-    pub fn audit(&self, client: &mut Client, callers: &[Caller]) -> Vec<String> {
+    pub fn audit(&self, client: &mut Client, clients: &[RegisterClient]) -> Vec<String> {
         let began = self.start.elapsed();
         let values = rows(client, "SELECT value FROM registers ORDER BY id");
         let ended = Some(self.start.elapsed());
         let check = |(key, value): (usize, &String)| {
             let last = Call { op: Op::Read(value.parse().unwrap_or(i64::MIN)), began, ended };
-            let calls = callers.iter().flat_map(|caller| &caller.calls).filter(|(at, _)| *at == key);
+            let calls = clients.iter().flat_map(|caller| &caller.calls).filter(|(index, _)| *index == key);
             let history: Vec<Call> = calls.map(|(_, call)| *call).chain([last]).collect();
-            linearizable::check(0, &history).err().map(|why| format!("register {key} is not linearizable: {why}"))
+            linearizable::check(0, &history).err().map(|reason| format!("register {key} is not linearizable: {reason}"))
         };
         values.iter().enumerate().filter_map(check).collect()
     }
@@ -194,49 +194,49 @@ impl Registers {
 
 /// A client of [`Registers`]. It never writes the same value twice.
 #[derive(Debug)]
-pub struct Caller<'a> {
+pub struct RegisterClient<'a> {
     registers: &'a Registers,
     rng: Rng,
     next: i64,
-    is_at_followers: bool,
+    reads_from_followers: bool,
     /// The last value observed for each key, used as the expected value in a compare-and-swap.
     seen: BTreeMap<usize, i64>,
     calls: Vec<(usize, Call)>,
 }
 
-impl Caller<'_> {
+impl RegisterClient<'_> {
     /// Makes this a read-only client that reads from followers.
-    pub fn at_followers(self) -> Self {
-        Caller { is_at_followers: true, ..self }
+    pub fn with_follower_reads(self) -> Self {
+        RegisterClient { reads_from_followers: true, ..self }
     }
 }
 
-impl Worker for Caller<'_> {
-    fn setting(&self) -> Option<&'static str> {
-        self.is_at_followers.then_some(AT_FOLLOWERS)
+impl Worker for RegisterClient<'_> {
+    fn session_setup_sql(&self) -> Option<&'static str> {
+        self.reads_from_followers.then_some(SET_FOLLOWER_READS)
     }
 
     fn step(&mut self, client: &mut Client) -> Result<(), Error> {
-        let first = self.registers.generation.load(Ordering::Relaxed) * Registers::AT_A_TIME;
-        let key = first + self.rng.below(Registers::AT_A_TIME);
+        let first = self.registers.generation.load(Ordering::Relaxed) * Registers::ACTIVE_KEYS;
+        let key = first + self.rng.below(Registers::ACTIVE_KEYS);
         self.next += 1;
         let (from, to) = (self.seen.get(&key).copied().unwrap_or(0), self.next);
         let write = format!("UPDATE registers SET value = {to} WHERE id = {key}");
         let began = self.registers.start.elapsed();
-        let (meant, done) = if self.is_at_followers || self.rng.chance(40) {
-            (None, number(client, &format!("SELECT value FROM registers WHERE id = {key}")).map(Op::Read))
+        let (attempted, result) = if self.reads_from_followers || self.rng.chance(40) {
+            (None, query_number(client, &format!("SELECT value FROM registers WHERE id = {key}")).map(Op::Read))
         } else if self.rng.chance(40) {
             (Some(Op::Write(to)), client.query(&write).map(|_| Op::Write(to)))
         } else {
             let (swap, reply) = (Op::Swap { from, to }, client.query(&format!("{write} AND value = {from}")));
             (Some(swap), reply.map(|reply| if reply.tag == "UPDATE 0" { Op::Mismatch(from) } else { swap }))
         };
-        let call = match &done {
+        let call = match &result {
             Ok(op) => Some(Call { op: *op, began, ended: Some(self.registers.start.elapsed()) }),
-            Err(error) => meant.filter(|_| is_unknown(error)).map(|op| Call { op, began, ended: None }),
+            Err(error) => attempted.filter(|_| is_outcome_unknown(error)).map(|op| Call { op, began, ended: None }),
         };
         self.calls.extend(call.map(|call| (key, call)));
-        if let Op::Read(value) | Op::Write(value) | Op::Swap { to: value, .. } = done? {
+        if let Op::Read(value) | Op::Write(value) | Op::Swap { to: value, .. } = result? {
             self.seen.insert(key, value);
         }
         Ok(())
@@ -249,7 +249,7 @@ impl Worker for Caller<'_> {
 pub struct Inserter {
     next: i64,
     /// True if each row gets a ticket number from `counter`, a single row on which all such clients contend.
-    draws_tickets: bool,
+    uses_tickets: bool,
     acknowledged: BTreeSet<i64>,
     unknown: BTreeSet<i64>,
 }
@@ -263,7 +263,7 @@ impl Inserter {
         rows(client, "INSERT INTO counter VALUES (1, 0)");
         [0, 1, 2].map(|number| Inserter {
             next: number * STRIDE,
-            draws_tickets: number > 0,
+            uses_tickets: number > 0,
             acknowledged: BTreeSet::new(),
             unknown: BTreeSet::new(),
         })
@@ -274,22 +274,26 @@ impl Inserter {
         let mut numbers = |sql: &str| -> Vec<i64> { rows(client, sql).iter().flat_map(|n| n.parse()).collect() };
         let ids = numbers("SELECT id FROM entries ORDER BY id");
         let tickets = numbers("SELECT ticket FROM entries WHERE ticket IS NOT NULL ORDER BY ticket");
-        let drawn = numbers("SELECT n FROM counter");
-        let twice = |sorted: &[i64]| sorted.windows(2).filter(|two| two[0] == two[1]).map(|two| two[0]).collect();
-        let was_sent = |id: &i64| inserters.iter().any(|by| by.acknowledged.contains(id) || by.unknown.contains(id));
-        let acknowledged = inserters.iter().flat_map(|by| &by.acknowledged).copied();
+        let counter_values = numbers("SELECT n FROM counter");
+        let duplicates = |sorted: &[i64]| sorted.windows(2).filter(|two| two[0] == two[1]).map(|two| two[0]).collect();
+        let was_sent = |id: &i64| {
+            inserters.iter().any(|inserter| inserter.acknowledged.contains(id) || inserter.unknown.contains(id))
+        };
+        let acknowledged = inserters.iter().flat_map(|inserter| &inserter.acknowledged).copied();
         let findings: [(&str, Vec<i64>); 5] = [
             ("acknowledged rows are missing", acknowledged.filter(|id| ids.binary_search(id).is_err()).collect()),
             ("rejected rows are present", ids.iter().copied().filter(|id| !was_sent(id)).collect()),
-            ("rows are duplicated", twice(&ids)),
-            ("tickets were issued twice", twice(&tickets)),
+            ("rows are duplicated", duplicates(&ids)),
+            ("tickets were issued twice", duplicates(&tickets)),
             (
                 "counter does not match the number of tickets",
-                drawn.into_iter().filter(|n| *n != tickets.len() as i64).collect(),
+                counter_values.into_iter().filter(|n| *n != tickets.len() as i64).collect(),
             ),
         ];
-        let found = findings.into_iter().filter(|(_, which)| !which.is_empty());
-        found.map(|(what, which)| format!("{what}: {}, first {}", which.len(), which[0])).collect()
+        let violations = findings.into_iter().filter(|(_, offending)| !offending.is_empty());
+        violations
+            .map(|(problem, offending)| format!("{problem}: {}, first {}", offending.len(), offending[0]))
+            .collect()
     }
 }
 
@@ -297,9 +301,9 @@ impl Worker for Inserter {
     fn step(&mut self, client: &mut Client) -> Result<(), Error> {
         self.next += 1;
         let id = self.next;
-        let committed = if self.draws_tickets {
+        let committed = if self.uses_tickets {
             client.query("BEGIN")?;
-            let ticket = number(client, "UPDATE counter SET n = n + 1 WHERE id = 1 RETURNING n")?;
+            let ticket = query_number(client, "UPDATE counter SET n = n + 1 WHERE id = 1 RETURNING n")?;
             client.query(&format!("INSERT INTO entries VALUES ({id}, {ticket})"))?;
             client.query("COMMIT")
         } else {
@@ -307,7 +311,7 @@ impl Worker for Inserter {
         };
         match &committed {
             Ok(_) => self.acknowledged.insert(id),
-            Err(error) => is_unknown(error) && self.unknown.insert(id),
+            Err(error) => is_outcome_unknown(error) && self.unknown.insert(id),
         };
         committed.map(drop)
     }
@@ -321,20 +325,20 @@ impl Worker for Teller {
 
 /// A client that sums the account balances of the [bank](crate::bank), alternating between leader and follower reads.
 #[derive(Debug, Default)]
-pub struct Accountant {
-    is_at_followers: bool,
+pub struct BalanceChecker {
+    reads_from_followers: bool,
     /// One line for each torn read, in which the sum differed from the expected total.
-    pub torn: Vec<String>,
+    pub torn_reads: Vec<String>,
 }
 
-impl Worker for Accountant {
+impl Worker for BalanceChecker {
     fn step(&mut self, client: &mut Client) -> Result<(), Error> {
-        self.is_at_followers ^= true;
-        let setting = if self.is_at_followers { AT_FOLLOWERS } else { "RESET atoll.read_consistency" };
+        self.reads_from_followers ^= true;
+        let setting = if self.reads_from_followers { SET_FOLLOWER_READS } else { "RESET atoll.read_consistency" };
         client.query(setting)?;
-        let sum = number(client, "SELECT sum(balance) FROM accounts")?;
-        if sum != TOTAL && self.torn.len() < 5 {
-            self.torn.push(format!("read a sum of {sum} instead of {TOTAL} after {setting}"));
+        let sum = query_number(client, "SELECT sum(balance) FROM accounts")?;
+        if sum != TOTAL && self.torn_reads.len() < 5 {
+            self.torn_reads.push(format!("read a sum of {sum} instead of {TOTAL} after {setting}"));
         }
         Ok(())
     }

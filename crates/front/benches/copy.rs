@@ -48,8 +48,8 @@ fn measure(name: &str, format: CopyFormat, types: &[SqlType], line: impl Fn(usiz
     if let Ok(Some(batch)) = decoder.finish() {
         rows += batch.num_rows();
     }
-    let took = started.elapsed().as_secs_f64();
-    let (rate, bytes) = (rows as f64 / took / 1e6, text.len() as f64 / took / 1e6);
+    let seconds = started.elapsed().as_secs_f64();
+    let (rate, bytes) = (rows as f64 / seconds / 1e6, text.len() as f64 / seconds / 1e6);
     eprintln!("{name:32} {rate:6.2} M rows/s {bytes:7.1} MB/s");
 }
 

@@ -12,21 +12,21 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 /// The interval between checks of whether a role has a password.
-const LOOK: Duration = Duration::from_secs(1);
+const PASSWORD_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason why a database is unavailable.
 #[derive(Clone, Debug)]
 pub enum Unavailable {
     /// A short outage. Clients wait, and get this error if the wait times out.
-    ForNow(Error),
+    Temporary(Error),
     /// A long or permanent outage. Clients get this error immediately.
-    ForLong(Error),
+    Indefinite(Error),
 }
 
 impl From<Unavailable> for Error {
-    fn from(why: Unavailable) -> Error {
-        match why {
-            Unavailable::ForNow(error) | Unavailable::ForLong(error) => error,
+    fn from(reason: Unavailable) -> Error {
+        match reason {
+            Unavailable::Temporary(error) | Unavailable::Indefinite(error) => error,
         }
     }
 }
@@ -45,7 +45,7 @@ pub(crate) struct Access {
     database: watch::Receiver<Availability>,
     /// See [`crate::FrontConfig::password_pending`].
     password_pending: watch::Receiver<bool>,
-    patience: Duration,
+    wait_timeout: Duration,
     shutdown: CancellationToken,
 }
 
@@ -54,10 +54,10 @@ impl Access {
     pub(crate) fn new(
         database: watch::Receiver<Availability>,
         password_pending: watch::Receiver<bool>,
-        patience: Duration,
+        wait_timeout: Duration,
         shutdown: CancellationToken,
     ) -> Self {
-        Access { database, password_pending, patience, shutdown }
+        Access { database, password_pending, wait_timeout, shutdown }
     }
 
     /// Returns the availability for clients. The database is withheld while its first password is pending, because
@@ -68,7 +68,7 @@ impl Access {
         if is_pending && !database.has_password() {
             let error = Error::new(ErrorKind::CannotConnectNow, "the server has not set its first password yet")
                 .hint("Try again. If this persists, the server's log shows the cause.");
-            return Err(Unavailable::ForNow(error));
+            return Err(Unavailable::Temporary(error));
         }
         Ok(database)
     }
@@ -109,8 +109,8 @@ impl Access {
         let mut database = self.database.clone();
         while !self.has_password() {
             // Poll, because another node may set the password and a starting node has no database yet.
-            if let Ok(Err(_)) = timeout(LOOK, database.changed()).await {
-                sleep(LOOK).await;
+            if let Ok(Err(_)) = timeout(PASSWORD_POLL_INTERVAL, database.changed()).await {
+                sleep(PASSWORD_POLL_INTERVAL).await;
             }
         }
     }
@@ -122,12 +122,12 @@ impl Access {
     /// shutdown.
     pub(crate) async fn open(&self) -> Result<Arc<dyn Database>> {
         let (mut database, mut password_pending) = (self.database.clone(), self.password_pending.clone());
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.wait_timeout;
         loop {
             let error = match self.availability() {
                 Ok(database) => return Ok(database),
-                Err(Unavailable::ForLong(error)) => return Err(error),
-                Err(Unavailable::ForNow(error)) => error,
+                Err(Unavailable::Indefinite(error)) => return Err(error),
+                Err(Unavailable::Temporary(error)) => error,
             };
             let changed = async {
                 tokio::select! {

@@ -129,14 +129,14 @@ fn common(ty: &DataType) -> Option<DataType> {
 /// Converts the error of a failed cast: either a value is out of range, or Arrow does not support the cast.
 fn cast_error(error: &ArrowError, to: &DataType) -> Error {
     match error {
-        ArrowError::CastError(why) | ArrowError::ComputeError(why) | ArrowError::ArithmeticOverflow(why) => {
+        ArrowError::CastError(cause) | ArrowError::ComputeError(cause) | ArrowError::ArithmeticOverflow(cause) => {
             let kind = match to {
                 DataType::Timestamp(..) | DataType::Date32 | DataType::Time64(_) | DataType::Interval(_) => {
                     ErrorKind::DatetimeOverflow
                 }
                 _ => ErrorKind::NumericOutOfRange,
             };
-            Error::new(kind, format!("result value is out of range: {why}"))
+            Error::new(kind, format!("result value is out of range: {cause}"))
         }
         other => Error::internal(format!("could not convert result column: {other}")),
     }
@@ -284,7 +284,7 @@ mod tests {
 
     /// Checks the text output of every physical type that [`SqlType::of_arrow`] supports.
     #[test]
-    fn every_physical_type_is_shown() {
+    fn formats_every_physical_type() {
         let dictionary: DictionaryArray<Int8Type> = vec![Some("word"), None].into_iter().collect();
         let list = LargeListArray::from_iter_primitive::<Int64Type, _, _>([Some(vec![Some(1), None]), None]);
         let arrays: Vec<(ArrayRef, &str)> = vec![
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_an_error() {
+    fn rejects_out_of_range_values() {
         let too_large: ArrayRef = Arc::new(UInt64Array::from(vec![u64::MAX]));
         assert_eq!(Column::new(&too_large).map_err(|e| e.kind()).err(), Some(ErrorKind::NumericOutOfRange));
         let too_late: ArrayRef = Arc::new(TimestampSecondArray::from(vec![i64::MAX]));

@@ -31,7 +31,7 @@ pub struct FrontConfig {
     pub database: String,
     /// True if a role is known to have a password before the database is available. Until one has, the listeners bind
     /// only to loopback addresses.
-    pub is_guarded: bool,
+    pub has_password: bool,
     /// True while the server is setting its first password. Meanwhile, clients wait unless a role has a password.
     pub password_pending: watch::Receiver<bool>,
 }
@@ -47,7 +47,7 @@ impl Default for FrontConfig {
             mock_secret: None,
             default_user: "atoll".to_string(),
             database: "atoll".to_string(),
-            is_guarded: false,
+            has_password: false,
             password_pending: watch::channel(false).1,
         }
     }
@@ -78,7 +78,7 @@ pub struct Limits {
     /// truncated.
     pub max_http_rows: usize,
     /// The maximum size of an HTTP response in bytes. A larger one is an error.
-    pub max_http_answer_bytes: usize,
+    pub max_http_response_bytes: usize,
     /// The timeout of an HTTP request.
     pub http_timeout: Duration,
 }
@@ -96,7 +96,7 @@ impl Default for Limits {
             max_http_connections: 512,
             max_http_body_bytes: 8 << 20,
             max_http_rows: 10_000,
-            max_http_answer_bytes: 64 << 20,
+            max_http_response_bytes: 64 << 20,
             http_timeout: Duration::from_secs(60),
         }
     }

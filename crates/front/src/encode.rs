@@ -97,7 +97,7 @@ pub(crate) fn write_binary(ty: &SqlType, cell: Cell<'_>, out: &mut Vec<u8>) -> R
             let (v, scale) = match limits {
                 Some((_, s)) if *s != scale => (text::rescale(v, scale, *s).ok_or_else(out_of_range)?, *s),
                 Some(_) => (v, scale),
-                None => trimmed(v, scale),
+                None => trim_trailing_zeros(v, scale),
             };
             write_numeric(v, scale, out);
         }
@@ -134,7 +134,7 @@ fn write_interval(interval: Interval, out: &mut Vec<u8>) {
 }
 
 /// Removes trailing zeros after the decimal point.
-fn trimmed(mut v: i128, mut scale: i8) -> (i128, i8) {
+fn trim_trailing_zeros(mut v: i128, mut scale: i8) -> (i128, i8) {
     while scale > 0 && v % 10 == 0 {
         (v, scale) = (v / 10, scale - 1);
     }
@@ -143,13 +143,13 @@ fn trimmed(mut v: i128, mut scale: i8) -> (i128, i8) {
 
 /// Writes a `numeric` as base-10000 digits, most significant first, aligned at the decimal point.
 fn write_numeric(v: i128, scale: i8, out: &mut Vec<u8>) {
-    let shown = i16::from(scale.max(0));
+    let display_scale = i16::from(scale.max(0));
     let mut groups = [0i16; 24];
     let mut count = 0;
     let mut magnitude = v.unsigned_abs();
     // Pad the fractional digits to whole groups of four. A negative scale adds zeros before the decimal point.
     let (mut pad, mut weight) = if scale >= 0 {
-        ((4 - shown % 4) % 4, -((shown + 3) / 4) - 1)
+        ((4 - display_scale % 4) % 4, -((display_scale + 3) / 4) - 1)
     } else {
         (i16::from(scale.unsigned_abs()) % 4, i16::from(scale.unsigned_abs()) / 4 - 1)
     };
@@ -169,7 +169,7 @@ fn write_numeric(v: i128, scale: i8, out: &mut Vec<u8>) {
     out.extend_from_slice(&(digits.len() as i16).to_be_bytes());
     out.extend_from_slice(&weight.to_be_bytes());
     out.extend_from_slice(&(if v < 0 { 0x4000u16 } else { 0 }).to_be_bytes());
-    out.extend_from_slice(&shown.to_be_bytes());
+    out.extend_from_slice(&display_scale.to_be_bytes());
     for group in digits.iter().rev() {
         out.extend_from_slice(&group.to_be_bytes());
     }
@@ -227,7 +227,7 @@ fn write_elements(leaf: &SqlType, items: List<'_>, shape: &[usize], nulls: &mut 
                 *nulls = true;
                 out.extend_from_slice(&(-1i32).to_be_bytes());
             }
-            cell => sized(out, |out| write_binary(leaf, cell, out))?,
+            cell => write_length_prefixed(out, |out| write_binary(leaf, cell, out))?,
         }
     }
     Ok(())
@@ -242,7 +242,7 @@ pub(crate) fn write_oids(cell: Cell<'_>, out: &mut Vec<u8>) -> Result<()> {
         Cell::List(items) => items,
         scalar => return write_oid(scalar, out),
     };
-    sized(out, |out| {
+    write_length_prefixed(out, |out| {
         put_i32(usize::from(items.len() > 0), out);
         out.extend_from_slice(&i32::from(items.iter().any(|c| matches!(c, Cell::Null))).to_be_bytes());
         out.extend_from_slice(&26u32.to_be_bytes());
@@ -274,7 +274,7 @@ fn put_i32(n: usize, out: &mut Vec<u8>) {
 }
 
 /// Writes the output of `body`, prefixed with its length.
-fn sized(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
+fn write_length_prefixed(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
     let at = out.len();
     out.extend_from_slice(&[0; 4]);
     body(out)?;
@@ -294,7 +294,7 @@ pub(crate) fn write_field(ty: &SqlType, cell: Cell<'_>, format: Format, zone: &Z
         out.extend_from_slice(&(-1i32).to_be_bytes());
         return Ok(());
     }
-    sized(out, |out| match format {
+    write_length_prefixed(out, |out| match format {
         Format::Text => {
             write_text(ty, cell, zone, out);
             Ok(())

@@ -12,8 +12,8 @@ mod client;
 mod config;
 pub mod copy;
 mod encode;
-mod entrance;
 mod http;
+mod listener;
 mod metrics;
 mod params;
 mod wire;
@@ -21,14 +21,14 @@ mod wire;
 pub use access::{Availability, Unavailable, always};
 pub use config::{FrontConfig, Limits, Tls, TlsError};
 pub use http::{Candidate, CorsOrigin, Election, InvalidOrigin, NodeMetrics, Process, TableMetrics};
-pub use metrics::begin_counting;
+pub use metrics::init_metrics;
 #[cfg(feature = "fuzzing")]
 pub use wire::fuzzing;
 
 use access::Access;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::scram;
-use entrance::Entrance;
+use listener::ClientListener;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// The interval at which histograms are compacted. Otherwise they would grow with every statement.
-const METRICS_UPKEEP: Duration = Duration::from_secs(5);
+const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A handle to the running listeners.
 pub struct FrontHandle {
@@ -106,22 +106,22 @@ pub async fn serve(
     let shutdown = CancellationToken::new();
     let access =
         Access::new(database.clone(), config.password_pending.clone(), config.limits.access_timeout, shutdown.clone());
-    let sql_entrance = Entrance::open(config.sql_addr, "SQL", access.clone(), config.is_guarded)?;
+    let sql_listener = ClientListener::open(config.sql_addr, "SQL", access.clone(), config.has_password)?;
     if config.http_addrs.is_empty() {
         return Err(Error::new(ErrorKind::InvalidParameterValue, "at least one HTTP address is required"));
     }
-    let http_entrances = config
+    let http_listeners = config
         .http_addrs
         .iter()
-        .map(|address| Entrance::open(*address, "HTTP", access.clone(), config.is_guarded))
-        .collect::<Result<Vec<Entrance>>>()?;
-    let sql_addr = sql_entrance.address();
-    let http_addrs = http_entrances.iter().map(Entrance::address).collect();
+        .map(|address| ClientListener::open(*address, "HTTP", access.clone(), config.has_password))
+        .collect::<Result<Vec<ClientListener>>>()?;
+    let sql_addr = sql_listener.address();
+    let http_addrs = http_listeners.iter().map(ClientListener::address).collect();
     let tasks = TaskTracker::new();
     if let Some(metrics) = metrics.clone() {
         let stop = shutdown.clone();
         tasks.spawn(async move {
-            while tokio::time::timeout(METRICS_UPKEEP, stop.cancelled()).await.is_err() {
+            while tokio::time::timeout(METRICS_UPKEEP_INTERVAL, stop.cancelled()).await.is_err() {
                 metrics.run_upkeep();
             }
         });
@@ -130,9 +130,9 @@ pub async fn serve(
     let sql = wire::Server::new(&config, secret, access.clone(), shutdown.clone()).map_err(no_threads)?;
     let sql = Arc::new(sql);
     let http = Arc::new(http::Server::new(&config, secret, access, process, metrics, shutdown.clone()));
-    tasks.spawn(wire::serve(sql_entrance, sql));
-    for entrance in http_entrances {
-        tasks.spawn(http::serve(entrance, http.clone()));
+    tasks.spawn(wire::serve(sql_listener, sql));
+    for listener in http_listeners {
+        tasks.spawn(http::serve(listener, http.clone()));
     }
     tasks.close();
     Ok(FrontHandle { sql_addr, http_addrs, shutdown, tasks, database })

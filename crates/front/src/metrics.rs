@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// The statement categories used as metric labels.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum StatementKind {
     Select,
     Insert,
     Update,
@@ -24,53 +24,53 @@ pub(crate) enum Kind {
     Other,
 }
 
-impl Kind {
-    const ALL: [(Kind, &'static str); 7] = [
-        (Kind::Select, "select"),
-        (Kind::Insert, "insert"),
-        (Kind::Update, "update"),
-        (Kind::Delete, "delete"),
-        (Kind::Copy, "copy"),
-        (Kind::Transaction, "transaction"),
-        (Kind::Other, "other"),
+impl StatementKind {
+    const ALL: [(StatementKind, &'static str); 7] = [
+        (StatementKind::Select, "select"),
+        (StatementKind::Insert, "insert"),
+        (StatementKind::Update, "update"),
+        (StatementKind::Delete, "delete"),
+        (StatementKind::Copy, "copy"),
+        (StatementKind::Transaction, "transaction"),
+        (StatementKind::Other, "other"),
     ];
 
     /// Classifies a statement by its command tag.
-    pub(crate) fn of(tag: &str) -> Kind {
+    pub(crate) fn from_tag(tag: &str) -> StatementKind {
         match tag.split(' ').next().unwrap_or_default() {
-            "SELECT" | "FETCH" => Kind::Select,
-            "INSERT" => Kind::Insert,
-            "UPDATE" => Kind::Update,
-            "DELETE" => Kind::Delete,
-            "COPY" => Kind::Copy,
-            "BEGIN" | "START" | "COMMIT" | "ROLLBACK" | "SAVEPOINT" | "RELEASE" => Kind::Transaction,
-            _ => Kind::Other,
+            "SELECT" | "FETCH" => StatementKind::Select,
+            "INSERT" => StatementKind::Insert,
+            "UPDATE" => StatementKind::Update,
+            "DELETE" => StatementKind::Delete,
+            "COPY" => StatementKind::Copy,
+            "BEGIN" | "START" | "COMMIT" | "ROLLBACK" | "SAVEPOINT" | "RELEASE" => StatementKind::Transaction,
+            _ => StatementKind::Other,
         }
     }
 }
 
 /// Cached handles for the statement metrics.
 pub(crate) struct StatementMetrics {
-    statements: [Counter; Kind::ALL.len()],
-    seconds: [Histogram; Kind::ALL.len()],
+    statements: [Counter; StatementKind::ALL.len()],
+    seconds: [Histogram; StatementKind::ALL.len()],
     rows: Counter,
 }
 
 impl StatementMetrics {
-    pub(crate) fn new(entrance: &'static str) -> Self {
+    pub(crate) fn new(listener: &'static str) -> Self {
         StatementMetrics {
-            statements: Kind::ALL
-                .map(|(_, name)| counter!("atoll_statements_total", "kind" => name, "entrance" => entrance)),
-            seconds: Kind::ALL
-                .map(|(_, name)| histogram!("atoll_statement_seconds", "kind" => name, "entrance" => entrance)),
-            rows: counter!("atoll_rows_sent_total", "entrance" => entrance),
+            statements: StatementKind::ALL
+                .map(|(_, name)| counter!("atoll_statements_total", "kind" => name, "entrance" => listener)),
+            seconds: StatementKind::ALL
+                .map(|(_, name)| histogram!("atoll_statement_seconds", "kind" => name, "entrance" => listener)),
+            rows: counter!("atoll_rows_sent_total", "entrance" => listener),
         }
     }
 
     /// Records a successful statement and its duration.
-    pub(crate) fn statement(&self, kind: Kind, took: Duration) {
+    pub(crate) fn statement(&self, kind: StatementKind, elapsed: Duration) {
         self.statements[kind as usize].increment(1);
-        self.seconds[kind as usize].record(took);
+        self.seconds[kind as usize].record(elapsed);
     }
 
     /// Records result rows sent to a client.
@@ -85,24 +85,24 @@ impl StatementMetrics {
 }
 
 /// Records an HTTP request. `route` is the path template.
-pub(crate) fn request(method: &'static str, route: String, status: u16, took: Duration) {
+pub(crate) fn record_http_request(method: &'static str, route: String, status: u16, elapsed: Duration) {
     let labels = [("service", Cow::Borrowed("atoll")), ("method", method.into()), ("route", route.into())];
-    histogram!("http_request_duration_seconds", &labels).record(took);
+    histogram!("http_request_duration_seconds", &labels).record(elapsed);
     let [service, method, route] = labels;
     counter!("http_requests_total", &[service, method, route, ("status", status.to_string().into())]).increment(1);
 }
 
 /// Increments a gauge on creation and decrements it on drop.
-pub(crate) struct Open(Gauge);
+pub(crate) struct GaugeGuard(Gauge);
 
-impl Open {
+impl GaugeGuard {
     pub(crate) fn new(gauge: Gauge) -> Self {
         gauge.increment(1);
-        Open(gauge)
+        GaugeGuard(gauge)
     }
 }
 
-impl Drop for Open {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.decrement(1);
     }
@@ -113,7 +113,7 @@ const BUCKETS: [f64; 16] =
     [50e-6, 100e-6, 250e-6, 500e-6, 1e-3, 2.5e-3, 5e-3, 10e-3, 25e-3, 50e-3, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0];
 
 /// Installs the recorder for `/metrics`. Metric handles created before this call record nothing.
-pub fn begin_counting() {
+pub fn init_metrics() {
     install();
 }
 

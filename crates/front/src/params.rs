@@ -27,7 +27,7 @@ pub(crate) fn declared_type(oid: u32) -> Option<SqlType> {
 
 /// Returns true if `oid` is a type that Atoll lacks, whose values can be read only in text format. `xml` is exempt,
 /// because its binary format is text.
-pub(crate) fn is_foreign(oid: u32) -> bool {
+pub(crate) fn is_unsupported_oid(oid: u32) -> bool {
     !matches!(oid, 0 | 142 | 705) && declared_type(oid).is_none()
 }
 
@@ -75,12 +75,12 @@ pub(crate) fn utf8(bytes: &[u8]) -> Result<&str> {
     })
 }
 
-fn bad(ty: &SqlType) -> Error {
+fn invalid_binary(ty: &SqlType) -> Error {
     Error::new(ErrorKind::InvalidBinary, format!("incorrect binary data format for type {ty}"))
 }
 
 fn fixed<const N: usize>(ty: &SqlType, bytes: &[u8]) -> Result<[u8; N]> {
-    bytes.try_into().map_err(|_| bad(ty))
+    bytes.try_into().map_err(|_| invalid_binary(ty))
 }
 
 /// Decodes an integer of any width. Drivers send `oid` as four bytes, and may infer a narrower type than the
@@ -90,7 +90,7 @@ fn integer(ty: &SqlType, bytes: &[u8]) -> Result<i64> {
         2 => i64::from(i16::from_be_bytes(fixed(ty, bytes)?)),
         4 => i64::from(i32::from_be_bytes(fixed(ty, bytes)?)),
         8 => i64::from_be_bytes(fixed(ty, bytes)?),
-        _ => return Err(bad(ty)),
+        _ => return Err(invalid_binary(ty)),
     })
 }
 
@@ -132,7 +132,9 @@ fn binary(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
         }
         SqlType::Interval => {
             let [m, d, n] = [bytes.get(0..8), bytes.get(8..12), bytes.get(12..16)];
-            let (Some(micros), Some(days), Some(months), 16) = (m, d, n, bytes.len()) else { return Err(bad(ty)) };
+            let (Some(micros), Some(days), Some(months), 16) = (m, d, n, bytes.len()) else {
+                return Err(invalid_binary(ty));
+            };
             let interval = Interval {
                 micros: i64::from_be_bytes(fixed(ty, micros)?),
                 days: i32::from_be_bytes(fixed(ty, days)?),
@@ -143,10 +145,10 @@ fn binary(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
             Value::Text(utf8(&out)?.to_string())
         }
         SqlType::Uuid => Value::Text(text::uuid_text(fixed(ty, bytes)?)),
-        SqlType::Inet => Value::Text(Inet::from_bytes(bytes).ok_or_else(|| bad(ty))?.to_string()),
+        SqlType::Inet => Value::Text(Inet::from_bytes(bytes).ok_or_else(|| invalid_binary(ty))?.to_string()),
         SqlType::Jsonb => match bytes.split_first() {
             Some((1, body)) => text::parse(ty, utf8(body)?)?,
-            _ => return Err(bad(ty)),
+            _ => return Err(invalid_binary(ty)),
         },
         SqlType::Array(_) => array(ty, bytes, scale)?,
     })
@@ -160,7 +162,7 @@ struct Fields<'a> {
 
 impl<'a> Fields<'a> {
     fn take(&mut self, n: usize) -> Result<&'a [u8]> {
-        let (head, tail) = self.rest.split_at_checked(n).ok_or_else(|| bad(self.ty))?;
+        let (head, tail) = self.rest.split_at_checked(n).ok_or_else(|| invalid_binary(self.ty))?;
         self.rest = tail;
         Ok(head)
     }
@@ -175,7 +177,7 @@ impl<'a> Fields<'a> {
 /// Decodes a binary `numeric` from base-10000 digits to the scale of the type.
 fn numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>, scale: Scale) -> Result<(i128, i8)> {
     let mut fields = Fields { ty, rest: bytes };
-    let digits = usize::try_from(fields.i16()?).map_err(|_| bad(ty))?;
+    let digits = usize::try_from(fields.i16()?).map_err(|_| invalid_binary(ty))?;
     let weight = i32::from(fields.i16()?);
     let sign = fields.i16()?;
     let _shown = fields.i16()?;
@@ -185,10 +187,10 @@ fn numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>, scale: Scale) -
         -0x4000 | -0x3000 | -0x1000 => {
             return Err(Error::unsupported("numeric cannot hold NaN or Infinity").hint("Use double precision."));
         }
-        _ => return Err(bad(ty)),
+        _ => return Err(invalid_binary(ty)),
     }
     if fields.rest.len() != digits * 2 {
-        return Err(bad(ty));
+        return Err(invalid_binary(ty));
     }
     // Format as a decimal literal, so that rounding and limit checks are shared with the text parser.
     let mut literal = String::with_capacity(digits * 4 + 12);
@@ -199,7 +201,7 @@ fn numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>, scale: Scale) -
     for _ in 0..digits {
         let group = fields.i16()?;
         if !(0..10_000).contains(&group) {
-            return Err(bad(ty));
+            return Err(invalid_binary(ty));
         }
         literal.push_str(&format!("{group:04}"));
     }
@@ -212,23 +214,24 @@ fn numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>, scale: Scale) -
 
 fn array(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
     let mut fields = Fields { ty, rest: bytes };
-    let dimensions = usize::try_from(fields.i32()?).ok().filter(|n| *n <= MAX_DIMENSIONS).ok_or_else(|| bad(ty))?;
+    let dimensions =
+        usize::try_from(fields.i32()?).ok().filter(|n| *n <= MAX_DIMENSIONS).ok_or_else(|| invalid_binary(ty))?;
     let _has_nulls = fields.i32()?;
     let _element = fields.i32()?;
     let mut shape = Vec::with_capacity(dimensions);
     for _ in 0..dimensions {
-        shape.push(usize::try_from(fields.i32()?).map_err(|_| bad(ty))?);
+        shape.push(usize::try_from(fields.i32()?).map_err(|_| invalid_binary(ty))?);
         let _lower_bound = fields.i32()?;
     }
     let value = if shape.is_empty() { Value::Array(Vec::new()) } else { elements(ty, &shape, &mut fields, scale)? };
-    if fields.rest.is_empty() { Ok(value) } else { Err(bad(ty)) }
+    if fields.rest.is_empty() { Ok(value) } else { Err(invalid_binary(ty)) }
 }
 
 fn elements(ty: &SqlType, shape: &[usize], fields: &mut Fields<'_>, scale: Scale) -> Result<Value> {
-    let (SqlType::Array(item), Some((&len, inner))) = (ty, shape.split_first()) else { return Err(bad(ty)) };
+    let (SqlType::Array(item), Some((&len, inner))) = (ty, shape.split_first()) else { return Err(invalid_binary(ty)) };
     // Each element takes at least four bytes. An empty inner dimension would evade that bound, so it is rejected.
     if inner.is_empty() && len > fields.rest.len() / 4 || inner.contains(&0) {
-        return Err(bad(ty));
+        return Err(invalid_binary(ty));
     }
     let mut values = Vec::with_capacity(len.min(fields.rest.len() / 4 + 1));
     let mut budget = TextBudget::default();
@@ -236,7 +239,7 @@ fn elements(ty: &SqlType, shape: &[usize], fields: &mut Fields<'_>, scale: Scale
         let value = if inner.is_empty() {
             match fields.i32()? {
                 -1 => Value::Null,
-                n => binary(item, fields.take(usize::try_from(n).map_err(|_| bad(ty))?)?, scale)?,
+                n => binary(item, fields.take(usize::try_from(n).map_err(|_| invalid_binary(ty))?)?, scale)?,
             }
         } else {
             elements(item, inner, fields, scale)?
@@ -284,7 +287,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn both_forms_read_back((ty, value) in scalar()) {
+        fn text_and_binary_formats_round_trip((ty, value) in scalar()) {
             let mut binary = Vec::new();
             write_binary(&ty, Cell::from(&value), &mut binary).map_err(|e| TestCaseError::fail(e.to_string()))?;
             let mut text = Vec::new();
@@ -303,13 +306,13 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_panic((ty, _) in scalar(), bytes in prop::collection::vec(any::<u8>(), 0..64), depth in 0usize..3) {
+        fn arbitrary_bytes_do_not_panic((ty, _) in scalar(), bytes in prop::collection::vec(any::<u8>(), 0..64), depth in 0usize..3) {
             let ty = (0..depth).fold(ty, |t, _| SqlType::Array(Box::new(t)));
             let _ = (decode(&ty, Format::Binary, Some(&bytes), &Zone::UTC), decode(&ty, Format::Text, Some(&bytes), &Zone::UTC));
         }
 
         #[test]
-        fn hostile_arrays_do_not_panic(head in prop::collection::vec(-2i32..7, 3..12), tail in prop::collection::vec(any::<u8>(), 0..32)) {
+        fn malformed_arrays_do_not_panic(head in prop::collection::vec(-2i32..7, 3..12), tail in prop::collection::vec(any::<u8>(), 0..32)) {
             let mut bytes: Vec<u8> = head.iter().flat_map(|n| n.to_be_bytes()).collect();
             bytes.extend(tail);
             let ty = SqlType::Array(Box::new(SqlType::Array(Box::new(SqlType::Int4))));
@@ -318,15 +321,15 @@ mod tests {
     }
 
     #[test]
-    fn foreign_types() {
+    fn detects_unsupported_type_oids() {
         // timetz, int4range, cidr; xml, unknown, jsonb, oid[].
-        assert!([1266, 3904, 650].into_iter().all(is_foreign));
-        assert!(![0, 142, 705, 3802, 1028].into_iter().any(is_foreign));
+        assert!([1266, 3904, 650].into_iter().all(is_unsupported_oid));
+        assert!(![0, 142, 705, 3802, 1028].into_iter().any(is_unsupported_oid));
     }
 
     /// The expected bytes come from PostgreSQL 15's `numeric_send`.
     #[test]
-    fn numeric_digits() {
+    fn encodes_numeric_as_base_10000_digits() {
         for (literal, want) in [
             ("12345.678", "0003000100000003000109291a7c"),
             ("0.0001", "0001ffff000000040001"),

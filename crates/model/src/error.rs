@@ -364,10 +364,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_is_the_same_at_another_node() -> Result<(), serde_json::Error> {
+    fn error_survives_serialization_round_trip() -> Result<(), serde_json::Error> {
         let error = Error::new(ErrorKind::UniqueViolation, "twice").detail("d").constraint("t_pkey").indeterminate();
-        let there: Error = serde_json::from_str(&serde_json::to_string(&error)?)?;
-        assert_eq!(format!("{error:?}"), format!("{there:?}"));
+        let decoded: Error = serde_json::from_str(&serde_json::to_string(&error)?)?;
+        assert_eq!(format!("{error:?}"), format!("{decoded:?}"));
         assert_eq!(serde_json::from_str::<ErrorKind>("\"of_a_later_version\"")?, ErrorKind::Internal);
         Ok(())
     }

@@ -98,7 +98,7 @@ pub enum RangeBound {
 
 /// The result of mapping a row to a fragment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum RowPlacement {
     /// Position in [`Table::fragments`].
     Fragment(usize),
     /// The row belongs with its parent row, which the caller must look up.
@@ -118,13 +118,13 @@ pub enum Domain {
 
 impl Table {
     /// Determines the fragment of a row.
-    pub fn place(&self, row: &[Value]) -> Place {
+    pub fn place(&self, row: &[Value]) -> RowPlacement {
         match &self.fragmentation {
-            Fragmentation::None => Place::Fragment(0),
-            Fragmentation::Derived { direct: false, .. } => Place::WithParent,
+            Fragmentation::None => RowPlacement::Fragment(0),
+            Fragmentation::Derived { direct: false, .. } => RowPlacement::WithParent,
             _ => {
                 let key: Vec<&Value> = self.placing_positions().into_iter().map(|p| &row[p]).collect();
-                self.place_key(&key).map_or(Place::Nowhere, Place::Fragment)
+                self.place_key(&key).map_or(RowPlacement::Nowhere, RowPlacement::Fragment)
             }
         }
     }

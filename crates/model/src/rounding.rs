@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn times_round_up_to_the_day_s_end() {
+    fn times_round_up_to_end_of_day() {
         assert_eq!(round_time(86_399_500_000, Some(0)), 86_400_000_000);
         assert_eq!(round_time(86_399_499_999, Some(0)), 86_399_000_000);
         assert_eq!(round_time(86_400_000_000, Some(2)), 86_400_000_000);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_counted_is_an_error() {
+    fn rounding_overflow_is_an_error() {
         assert_eq!(round_timestamp(i64::MAX, Some(0)).map_err(|e| e.kind()), Err(ErrorKind::DatetimeOverflow));
         assert_eq!(round_timestamp(i64::MAX, Some(6)).ok(), Some(i64::MAX));
         assert_eq!(round_timestamp(i64::MIN, Some(6)).ok(), Some(i64::MIN));

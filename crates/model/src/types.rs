@@ -385,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_named_with_their_digits() {
+    fn time_type_names_include_precision() {
         for (name, ty) in [
             ("time without time zone", SqlType::Time(None)),
             ("time(0) without time zone", SqlType::Time(Some(0))),
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn all_digits_are_no_limit() {
+    fn maximum_precision_equals_unspecified_precision() {
         assert!(SqlType::Time(Some(6)).has_values_of(&SqlType::Time(None)));
         assert!(!SqlType::Time(Some(5)).has_values_of(&SqlType::Time(None)));
         assert!(!SqlType::Timestamp(Some(3)).has_values_of(&SqlType::TimestampTz(Some(3))));

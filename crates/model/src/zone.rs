@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 const SECOND: i64 = 1_000_000;
 /// The length of the 400-year Gregorian cycle in seconds. Dates and weekdays repeat after it.
-const CYCLE: i64 = 146_097 * 86_400;
+const GREGORIAN_CYCLE_SECONDS: i64 = 146_097 * 86_400;
 /// The maximum magnitude of a numeric offset, in hours.
 const MAX_HOURS: f64 = 25.0;
 
@@ -98,11 +98,11 @@ impl Zone {
     /// 22023.
     pub fn named(text: &str) -> Result<Zone> {
         let wanted = text.trim();
-        let meant = ABBREVIATIONS.split(' ').find_map(|entry| {
+        let abbreviation_offset = ABBREVIATIONS.split(' ').find_map(|entry| {
             let (name, offset) = entry.split_at(entry.find(['+', '-'])?);
             if name.eq_ignore_ascii_case(wanted) { seconds(offset) } else { None }
         });
-        match meant {
+        match abbreviation_offset {
             Some(0) => Ok(Zone::UTC),
             Some(seconds) => Ok(Zone::of(wanted.to_ascii_uppercase(), fixed(seconds).ok_or_else(|| unknown(text))?)),
             None => Zone::database(text),
@@ -146,18 +146,18 @@ impl Zone {
     }
 
     /// Returns the offset in seconds east of UTC at an instant, given in microseconds since the Unix epoch.
-    pub fn offset(&self, moment: i64) -> i64 {
-        self.rules.as_ref().map_or(0, |rules| rules.zone.to_offset(timestamp(moment)).seconds().into())
+    pub fn offset(&self, instant: i64) -> i64 {
+        self.rules.as_ref().map_or(0, |rules| rules.zone.to_offset(timestamp(instant)).seconds().into())
     }
 
     /// Converts an instant to local time. Both are in microseconds since 1970-01-01.
-    pub fn local(&self, moment: i64) -> i64 {
-        moment.saturating_add(self.offset(moment) * SECOND)
+    pub fn to_local(&self, instant: i64) -> i64 {
+        instant.saturating_add(self.offset(instant) * SECOND)
     }
 
     /// Converts a local time to an instant. As in PostgreSQL, a skipped time uses the offset before the transition, and
     /// an ambiguous time resolves to the later instant.
-    pub fn moment(&self, local: i64) -> i64 {
+    pub fn to_instant(&self, local: i64) -> i64 {
         let Some(rules) = &self.rules else { return local };
         let shown = Offset::UTC.to_datetime(timestamp(local));
         let (AmbiguousOffset::Unambiguous { offset }
@@ -167,10 +167,10 @@ impl Zone {
     }
 
     /// Returns the zone's abbreviation at an instant, such as `CEST`.
-    pub fn abbreviation(&self, moment: i64) -> String {
+    pub fn abbreviation(&self, instant: i64) -> String {
         match &self.rules {
             None => "UTC".into(),
-            Some(rules) => rules.zone.to_offset_info(timestamp(moment)).abbreviation().to_owned(),
+            Some(rules) => rules.zone.to_offset_info(timestamp(instant)).abbreviation().to_owned(),
         }
     }
 }
@@ -189,7 +189,11 @@ fn fixed(seconds: i64) -> Option<TimeZone> {
 fn timestamp(micros: i64) -> Timestamp {
     let second = micros.div_euclid(SECOND);
     let beyond = second - Timestamp::MAX.as_second();
-    let second = if beyond > 0 { second - (beyond + CYCLE - 1) / CYCLE * CYCLE } else { second };
+    let second = if beyond > 0 {
+        second - (beyond + GREGORIAN_CYCLE_SECONDS - 1) / GREGORIAN_CYCLE_SECONDS * GREGORIAN_CYCLE_SECONDS
+    } else {
+        second
+    };
     // No SQL timestamp is earlier than the minimum of `jiff`.
     Timestamp::from_second(second).unwrap_or(Timestamp::MIN)
 }
@@ -232,7 +236,7 @@ mod tests {
 
     /// The expected values come from PostgreSQL 15.
     #[test]
-    fn clocks_go_forward_and_back() -> Result<()> {
+    fn handles_daylight_saving_transitions() -> Result<()> {
         let berlin = Zone::setting("europe/berlin")?;
         assert_eq!(berlin.name(), "Europe/Berlin");
         for (text, want) in [
@@ -254,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_those_of_postgresql() -> Result<()> {
+    fn zone_names_match_postgresql() -> Result<()> {
         let noon = parse_timestamp("2026-07-01 12:00", &Zone::UTC)?;
         for (text, name, offset) in [
             ("+05:30", "+05:30", -19_800),

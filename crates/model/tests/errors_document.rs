@@ -22,7 +22,7 @@ fn table() -> Result<String, Box<dyn std::error::Error>> {
 }
 
 #[test]
-fn the_document_has_every_kind() -> TestResult {
+fn document_lists_every_error_kind() -> TestResult {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/errors.md");
     let text = fs::read_to_string(path)?;
     let (before, rest) = text.split_once(BEGIN).ok_or("the table's start marker is missing")?;

@@ -5,14 +5,14 @@
 //! `cargo bench -p atoll-node [-- NAME]` prints microseconds per row. The differences between the lines are the cost of
 //! row placement, cross-fragment uniqueness checks and foreign keys.
 
-#[path = "../tests/node/world/mod.rs"]
-mod world;
+#[path = "../tests/node/fixture/mod.rs"]
+mod fixture;
 
 use atoll_model::{NewFragmentation, Result, Row, Value};
 use atoll_ports::cluster::Cluster;
 use atoll_ports::site::RowChange;
+use fixture::*;
 use std::time::{Duration, Instant};
-use world::*;
 
 /// The allocator that the server uses.
 #[global_allocator]
@@ -24,13 +24,13 @@ const READINGS: i32 = 1_000_000;
 /// Number of rows per batch, as in COPY.
 const CHUNK: i32 = 2048;
 
-async fn load(w: &World, name: &str, count: i32, row: impl Fn(i32) -> Row) -> Result<()> {
+async fn load(w: &TestNode, name: &str, count: i32, row: impl Fn(i32) -> Row) -> Result<()> {
     let only = std::env::args().skip(1).find(|a| !a.starts_with('-'));
     if only.is_some_and(|only| only != name) {
         return Ok(());
     }
     let table = w.table(name);
-    let txn = w.node.begin(short());
+    let txn = w.node.begin(short_timeout_options());
     let mut written = Duration::ZERO;
     for from in (0..count).step_by(CHUNK as usize) {
         let rows = (from..(from + CHUNK).min(count)).map(|i| RowChange::Insert(row(i))).collect();
@@ -62,7 +62,7 @@ fn reading(i: i32) -> Row {
 }
 
 async fn run() -> Result<()> {
-    let w = World::new().await?;
+    let w = TestNode::new().await?;
     let mut one = table("one_piece", "id int key, uid text, n int");
     one.sites = vec!["s1".into()];
     w.create(one).await?;

@@ -21,50 +21,50 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// One in this many connections is reserved for short queries, such as key lookups and foreign key checks.
-const SPARE: usize = 5;
+const RESERVED_CONNECTION_RATIO: usize = 5;
 
 /// Maximum wait for a permit by a transaction that may be blocking others.
-pub(crate) const HURRY: Duration = Duration::from_secs(1);
+pub(crate) const BYPASS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Admission control for transactions that use external databases.
 #[derive(Debug)]
 pub(crate) struct Admission {
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// Total number of permits, including those in use. Zero while there are no external databases.
     size: AtomicUsize,
     resizing: Mutex<()>,
 }
 
 /// A transaction's permit, released on drop. `None` if the transaction proceeded without one.
-pub(crate) type Admitted = Option<OwnedSemaphorePermit>;
+pub(crate) type AdmissionPermit = Option<OwnedSemaphorePermit>;
 
 impl Default for Admission {
     fn default() -> Self {
-        Admission { places: Arc::new(Semaphore::new(0)), size: AtomicUsize::new(0), resizing: Mutex::default() }
+        Admission { permits: Arc::new(Semaphore::new(0)), size: AtomicUsize::new(0), resizing: Mutex::default() }
     }
 }
 
 fn permit_count(capacity: &Capacity) -> usize {
-    (capacity.branches - capacity.branches.div_ceil(SPARE)).max(1)
+    (capacity.branches - capacity.branches.div_ceil(RESERVED_CONNECTION_RATIO)).max(1)
 }
 
 impl Admission {
     /// Sets the number of permits to suit the smallest connection pool among `sites`, the sites that store tables.
-    pub(crate) fn fit(&self, sites: impl Iterator<Item = Arc<dyn Site>>) {
+    pub(crate) fn resize(&self, sites: impl Iterator<Item = Arc<dyn Site>>) {
         let Some(new) = sites.filter_map(|site| site.capacity()).map(|capacity| permit_count(&capacity)).min() else {
             return;
         };
-        let _one = self.resizing.lock();
+        let _guard = self.resizing.lock();
         let old = self.size.swap(new, Ordering::Relaxed);
         if new >= old {
-            return self.places.add_permits(new - old);
+            return self.permits.add_permits(new - old);
         }
-        let left = (old - new) - self.places.forget_permits(old - new);
-        if left > 0 {
+        let excess = (old - new) - self.permits.forget_permits(old - new);
+        if excess > 0 {
             // Remove the permits that are in use once they are released.
-            let places = self.places.clone();
-            let left = u32::try_from(left).unwrap_or(u32::MAX);
-            tokio::spawn(async move { places.acquire_many_owned(left).await.map(OwnedSemaphorePermit::forget) });
+            let permits = self.permits.clone();
+            let excess = u32::try_from(excess).unwrap_or(u32::MAX);
+            tokio::spawn(async move { permits.acquire_many_owned(excess).await.map(OwnedSemaphorePermit::forget) });
         }
     }
 
@@ -77,14 +77,14 @@ impl Admission {
     ///
     /// # Errors
     /// `TooManyConnections` if no permit became available in time.
-    pub(crate) async fn enter(&self, patience: Duration, hurries: bool) -> Result<Admitted> {
+    pub(crate) async fn acquire(&self, timeout: Duration, may_block_others: bool) -> Result<AdmissionPermit> {
         if !self.is_needed() {
             return Ok(None);
         }
-        let patience = if hurries { patience.min(HURRY) } else { patience };
-        match tokio::time::timeout(patience, self.places.clone().acquire_owned()).await {
-            Ok(place) => Ok(place.ok()),
-            Err(_) if hurries => Ok(None),
+        let timeout = if may_block_others { timeout.min(BYPASS_TIMEOUT) } else { timeout };
+        match tokio::time::timeout(timeout, self.permits.clone().acquire_owned()).await {
+            Ok(permit) => Ok(permit.ok()),
+            Err(_) if may_block_others => Ok(None),
             Err(_) => {
                 let taken = self.size.load(Ordering::Relaxed);
                 let message = format!(
@@ -101,31 +101,31 @@ impl Admission {
 mod tests {
     use super::*;
 
-    fn of(places: usize) -> Admission {
+    fn with_permits(permits: usize) -> Admission {
         let admission = Admission::default();
-        admission.size.store(places, Ordering::Relaxed);
-        admission.places.add_permits(places);
+        admission.size.store(permits, Ordering::Relaxed);
+        admission.permits.add_permits(permits);
         admission
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_has_nothing_waits_and_who_has_something_goes_past() -> Result<()> {
-        let patience = Duration::from_secs(30);
-        assert!(Admission::default().enter(patience, false).await?.is_none());
-        let admission = of(1);
-        let first = admission.enter(patience, false).await?;
+    async fn only_transaction_holding_resources_bypasses_admission() -> Result<()> {
+        let timeout = Duration::from_secs(30);
+        assert!(Admission::default().acquire(timeout, false).await?.is_none());
+        let admission = with_permits(1);
+        let first = admission.acquire(timeout, false).await?;
         assert!(first.is_some());
-        assert!(admission.enter(patience, true).await?.is_none());
-        let refused = admission.enter(patience, false).await.map(drop).map_err(|error| error.kind());
-        assert_eq!(refused, Err(ErrorKind::TooManyConnections));
+        assert!(admission.acquire(timeout, true).await?.is_none());
+        let rejected = admission.acquire(timeout, false).await.map(drop).map_err(|error| error.kind());
+        assert_eq!(rejected, Err(ErrorKind::TooManyConnections));
         drop(first);
-        assert!(admission.enter(patience, false).await?.is_some());
+        assert!(admission.acquire(timeout, false).await?.is_some());
         Ok(())
     }
 
     #[test]
-    fn one_connection_in_five_is_left() {
-        let places = |branches| permit_count(&Capacity { branches, patience: HURRY });
-        assert_eq!([1, 2, 5, 10, 20].map(places), [1, 1, 4, 8, 16]);
+    fn reserves_one_connection_in_five() {
+        let permits = |branches| permit_count(&Capacity { branches, wait_timeout: BYPASS_TIMEOUT });
+        assert_eq!([1, 2, 5, 10, 20].map(permits), [1, 1, 4, 8, 16]);
     }
 }

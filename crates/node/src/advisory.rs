@@ -5,7 +5,7 @@
 //! their locks.
 
 use crate::role::ClusterRole;
-use crate::term::Question;
+use crate::term::NodeRequest;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::advisory::{AdvisoryKey, AdvisoryLock};
@@ -19,17 +19,17 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// Maximum number of locks across all sessions.
-const MOST: usize = 1 << 20;
+const MAX_ADVISORY_LOCKS: usize = 1 << 20;
 
 /// Delay before retrying a release that the coordinator has not acknowledged.
-const PAUSE: Duration = Duration::from_millis(200);
+const RELEASE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Maximum time that a session waits for the coordinator to acknowledge a release.
-const HEARD: Duration = Duration::from_secs(1);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The advisory locks currently held.
 #[derive(Debug, Default)]
-pub(crate) struct Advisory(Mutex<Locks>);
+pub(crate) struct AdvisoryLockTable(Mutex<Locks>);
 
 #[derive(Debug, Default)]
 struct Locks {
@@ -37,28 +37,31 @@ struct Locks {
     count: usize,
 }
 
-impl Advisory {
+impl AdvisoryLockTable {
     /// Acquires a lock and returns true, unless another session holds a conflicting one. `is_alive` returns true for
     /// node incarnations that are still running.
-    pub(crate) fn take(
+    pub(crate) fn try_acquire(
         &self,
         node: Incarnation,
         lock: AdvisoryLock,
-        is_there: impl Fn(Incarnation) -> bool,
+        is_alive: impl Fn(Incarnation) -> bool,
     ) -> Result<bool> {
         let mut locks = self.0.lock();
         let Locks { by_key, count } = &mut *locks;
-        if *count >= MOST {
-            return Err(Error::new(ErrorKind::OutOfMemory, format!("cannot hold more than {MOST} advisory locks")));
+        if *count >= MAX_ADVISORY_LOCKS {
+            return Err(Error::new(
+                ErrorKind::OutOfMemory,
+                format!("cannot hold more than {MAX_ADVISORY_LOCKS} advisory locks"),
+            ));
         }
         let holders = by_key.entry(lock.key).or_default();
         let before = holders.len();
-        holders.retain(|(holder, _)| is_there(*holder));
+        holders.retain(|(holder, _)| is_alive(*holder));
         *count -= before - holders.len();
-        let disturbs = |(holder, held): &(Incarnation, AdvisoryLock)| {
+        let conflicts = |(holder, held): &(Incarnation, AdvisoryLock)| {
             (*holder, held.session) != (node, lock.session) && !(held.shared && lock.shared)
         };
-        if holders.iter().any(disturbs) {
+        if holders.iter().any(conflicts) {
             return Ok(false);
         }
         // A retried request must not acquire the lock twice.
@@ -70,10 +73,10 @@ impl Advisory {
     }
 
     /// Releases locks.
-    pub(crate) fn give(&self, node: Incarnation, given: &[AdvisoryLock]) {
+    pub(crate) fn release(&self, node: Incarnation, released: &[AdvisoryLock]) {
         let mut locks = self.0.lock();
         let Locks { by_key, count } = &mut *locks;
-        for lock in given {
+        for lock in released {
             let Some(holders) = by_key.get_mut(&lock.key) else { continue };
             let before = holders.len();
             holders.retain(|held| *held != (node, *lock));
@@ -89,47 +92,47 @@ impl Advisory {
 pub(crate) struct AdvisoryService {
     role: Arc<ClusterRole>,
     me: Incarnation,
-    pub(crate) advisory: Advisory,
+    pub(crate) table: AdvisoryLockTable,
 }
 
 impl AdvisoryService {
     pub(crate) fn new(role: Arc<ClusterRole>, me: Incarnation) -> Self {
-        AdvisoryService { role, me, advisory: Advisory::default() }
+        AdvisoryService { role, me, table: AdvisoryLockTable::default() }
     }
 
     /// Tries to lock for a session of any node. Call it on the coordinator.
-    pub(crate) fn take_advisory_of(&self, node: Incarnation, lock: AdvisoryLock) -> Result<bool> {
-        let others = self.role.term.as_ref().map(|term| term.others()).unwrap_or_default();
-        self.advisory.take(node, lock, |holder| holder == self.me || others.contains(&holder))
+    pub(crate) fn try_acquire_advisory_for(&self, node: Incarnation, lock: AdvisoryLock) -> Result<bool> {
+        let others = self.role.term.as_ref().map(|term| term.other_members()).unwrap_or_default();
+        self.table.try_acquire(node, lock, |holder| holder == self.me || others.contains(&holder))
     }
 }
 
 #[dyn_async]
 impl AdvisoryLocks for AdvisoryService {
-    async fn take_advisory(&self, lock: AdvisoryLock) -> Result<bool> {
+    async fn try_advisory_lock(&self, lock: AdvisoryLock) -> Result<bool> {
         let me = self.me;
-        match self.role.follows() {
-            Some(term) => term.ask_lead(&Question::TakeAdvisory(me, lock)).await,
-            None => self.take_advisory_of(me, lock),
+        match self.role.follower_term() {
+            Some(term) => term.call_coordinator(&NodeRequest::AcquireAdvisory(me, lock)).await,
+            None => self.try_acquire_advisory_for(me, lock),
         }
     }
 
-    fn give_advisory(&self, locks: Vec<AdvisoryLock>) -> BoxFuture<'static, ()> {
+    fn release_advisory_locks(&self, locks: Vec<AdvisoryLock>) -> BoxFuture<'static, ()> {
         let me = self.me;
-        let Some(term) = self.role.follows().cloned() else {
-            self.advisory.give(me, &locks);
+        let Some(term) = self.role.follower_term().cloned() else {
+            self.table.release(me, &locks);
             return future::ready(()).boxed();
         };
-        let heard = tokio::spawn(async move {
-            let question = Question::GiveAdvisory(me, locks);
+        let acknowledged = tokio::spawn(async move {
+            let request = NodeRequest::ReleaseAdvisory(me, locks);
             // Stop retrying when the term ends, because that releases the locks.
-            while let Err(error) = term.ask_lead::<()>(&question).await
+            while let Err(error) = term.call_coordinator::<()>(&request).await
                 && error.kind() != ErrorKind::CoordinatorChanged
             {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RELEASE_RETRY_DELAY).await;
             }
         });
-        async move { drop(timeout(HEARD, heard).await) }.boxed()
+        async move { drop(timeout(RELEASE_TIMEOUT, acknowledged).await) }.boxed()
     }
 }
 
@@ -139,26 +142,26 @@ mod tests {
     use atoll_model::NodeId;
 
     #[test]
-    fn sessions_exclude_each_other_unless_both_share() -> Result<()> {
-        let locks = Advisory::default();
+    fn locks_conflict_unless_both_are_shared() -> Result<()> {
+        let locks = AdvisoryLockTable::default();
         let node = |node| Incarnation { node: NodeId(node), run: 1 };
         let lock = |session, shared, number| AdvisoryLock { key: AdvisoryKey::One(7), shared, session, number };
         let all = |_| true;
-        assert!(locks.take(node(1), lock(1, false, 1), all)?);
-        assert!(locks.take(node(1), lock(1, true, 2), all)?, "a session does not conflict with itself");
-        assert!(!locks.take(node(1), lock(2, true, 1), all)?);
+        assert!(locks.try_acquire(node(1), lock(1, false, 1), all)?);
+        assert!(locks.try_acquire(node(1), lock(1, true, 2), all)?, "a session does not conflict with itself");
+        assert!(!locks.try_acquire(node(1), lock(2, true, 1), all)?);
         assert!(
-            !locks.take(node(2), lock(1, true, 1), all)?,
+            !locks.try_acquire(node(2), lock(1, true, 1), all)?,
             "equal session numbers on different nodes are distinct sessions"
         );
-        locks.give(node(1), &[lock(1, false, 1)]);
-        assert!(locks.take(node(2), lock(1, true, 1), all)?);
-        assert!(!locks.take(node(2), lock(1, false, 2), all)?);
+        locks.release(node(1), &[lock(1, false, 1)]);
+        assert!(locks.try_acquire(node(2), lock(1, true, 1), all)?);
+        assert!(!locks.try_acquire(node(2), lock(1, false, 2), all)?);
         assert!(
-            locks.take(node(2), lock(1, false, 2), |holder| holder != node(1))?,
+            locks.try_acquire(node(2), lock(1, false, 2), |holder| holder != node(1))?,
             "the locks of a departed node are released"
         );
-        locks.give(node(2), &[lock(1, true, 1), lock(1, false, 2), lock(1, false, 9)]);
+        locks.release(node(2), &[lock(1, true, 1), lock(1, false, 2), lock(1, false, 9)]);
         let left = locks.0.lock();
         assert_eq!((left.count, left.by_key.len()), (0, 0));
         Ok(())

@@ -2,10 +2,10 @@
 //!
 //! Invariant: at most one transaction in the cluster holds the catalog lock.
 
-use crate::definitions::Definitions;
+use crate::indexed_catalog::Definitions;
 use crate::persist::{self, Purge};
 use crate::role::ClusterRole;
-use crate::term::{Guard, Question, Resource};
+use crate::term::{ClusterLockGuard, NodeRequest, Resource};
 use arc_swap::ArcSwap;
 use atoll_model::{Catalog, CatalogVersion, FragmentId, Result, SiteId};
 use atoll_protocol::locks::Mode;
@@ -16,14 +16,14 @@ use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
 /// The exclusive catalog lock, held both locally and cluster-wide.
-pub(crate) struct CatalogRight {
-    _here: OwnedMutexGuard<()>,
-    _among_all: Option<Guard>,
+pub(crate) struct CatalogLockGuard {
+    _local: OwnedMutexGuard<()>,
+    _cluster: Option<ClusterLockGuard>,
 }
 
 /// A replica to purge, and the transactions that may still read it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pending {
+pub(crate) struct PendingPurge {
     pub(crate) purge: Purge,
     /// Local transactions with a lower number may still read the replica.
     pub(crate) boundary: u64,
@@ -37,21 +37,21 @@ pub(crate) struct CatalogManager {
     /// The latest committed catalog. [`crate::publish`] replaces it.
     pub(crate) current: ArcSwap<Definitions>,
     /// The local part of the catalog lock.
-    ddl: Arc<tokio::sync::Mutex<()>>,
+    local_lock: Arc<tokio::sync::Mutex<()>>,
     /// The lowest id for a new object. Ids from rolled back DDL are never reused.
     pub(crate) next_object: AtomicU32,
     /// The dropped replicas whose rows are still stored.
-    pub(crate) purges: Mutex<Vec<Pending>>,
+    pub(crate) purges: Mutex<Vec<PendingPurge>>,
 }
 
 impl CatalogManager {
     pub(crate) fn new(role: Arc<ClusterRole>, catalog: Catalog, purges: Vec<Purge>) -> Self {
-        let pending = |purge| Pending { purge, boundary: 0, version: CatalogVersion(0) };
+        let pending = |purge| PendingPurge { purge, boundary: 0, version: CatalogVersion(0) };
         CatalogManager {
             role,
             next_object: AtomicU32::new(catalog.next_id),
             current: ArcSwap::new(Definitions::new(Arc::new(catalog))),
-            ddl: Arc::default(),
+            local_lock: Arc::default(),
             purges: Mutex::new(purges.into_iter().map(pending).collect()),
         }
     }
@@ -65,26 +65,26 @@ impl CatalogManager {
     ///
     /// # Errors
     /// `CoordinatorChanged` if the term has ended, or `CannotConnectNow` in minority mode.
-    pub(crate) async fn lock(&self) -> Result<CatalogRight> {
+    pub(crate) async fn lock(&self) -> Result<CatalogLockGuard> {
         self.role.check_majority()?;
-        let here = self.ddl.clone().lock_owned().await;
-        let among_all = match &self.role.term {
+        let local_guard = self.local_lock.clone().lock_owned().await;
+        let cluster_guard = match &self.role.term {
             None => None,
             Some(term) => {
                 let guard = term.lock(Resource::Catalog, Mode::Exclusive, Duration::ZERO).await?;
-                let next = u32::try_from(term.number(Resource::Catalog)).unwrap_or(u32::MAX);
+                let next = u32::try_from(term.lock_value(Resource::Catalog)).unwrap_or(u32::MAX);
                 self.next_object.fetch_max(next, Ordering::Relaxed);
                 Some(guard)
             }
         };
-        Ok(CatalogRight { _here: here, _among_all: among_all })
+        Ok(CatalogLockGuard { _local: local_guard, _cluster: cluster_guard })
     }
 
     /// Sends a committed catalog to the other nodes, and waits until it is current on all of them.
     pub(crate) async fn broadcast(&self, definitions: &Definitions, dropped: Vec<Purge>) {
         let Some(term) = &self.role.term else { return };
         match persist::encode(definitions.catalog.written_format(), &*definitions.catalog) {
-            Ok(stored) => term.tell_all(&Question::Catalog { stored, dropped }).await,
+            Ok(read_list) => term.broadcast(&NodeRequest::Catalog { stored: read_list, dropped }).await,
             // End the term. The next one starts from the stored catalog.
             Err(error) => {
                 tracing::error!(%error, "could not encode the committed catalog for other nodes");
@@ -104,6 +104,6 @@ impl CatalogManager {
         // Compare the underlying sites, because a group's replicas are stored on its members.
         purged
             .into_iter()
-            .any(|other| catalog.stored_at(other).iter().any(|store| catalog.stored_at(site).contains(store)))
+            .any(|other| catalog.storage_sites(other).iter().any(|store| catalog.storage_sites(site).contains(store)))
     }
 }

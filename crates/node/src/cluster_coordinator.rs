@@ -11,12 +11,12 @@ use crate::context::NodeContext;
 use crate::coordinator;
 use crate::persist;
 use crate::publish;
-use crate::term::wire::{self, Heard, Resource, Said};
+use crate::term::wire::{self, LeaderMessage, MemberMessage, Resource};
 use crate::term::{Links, Term};
 use atoll_model::{Error, ErrorKind, NodeId, Result};
-use atoll_ports::site::Lost;
-use atoll_ports::transport::Conversation;
-use atoll_protocol::locks::{Keeper, Told};
+use atoll_ports::site::FenceTarget;
+use atoll_ports::transport::RpcStream;
+use atoll_protocol::locks::{LockNotification, LockServer};
 use atoll_protocol::view::{Effect, Input, Options, ViewManager};
 use atoll_protocol::{Incarnation, Time};
 use parking_lot::Mutex;
@@ -28,16 +28,16 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::time::Instant;
 
 /// Delay before retrying after an error.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Interval at which a node that waits for admission is treated as having sent a heartbeat.
-const SIGN: Duration = Duration::from_millis(300);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 
-pub(crate) struct Lead {
+pub(crate) struct ClusterCoordinator {
     links: Arc<dyn Links>,
     options: Options,
     began: Instant,
-    state: Mutex<State>,
+    state: Mutex<CoordinatorState>,
     /// Notified when the view manager's next wake-up time may have changed.
     changed: Notify,
     /// Held from the allocation of an incarnation number until it is in the view, so that incarnations enter in numeric
@@ -46,31 +46,32 @@ pub(crate) struct Lead {
     node: OnceLock<Weak<NodeContext>>,
 }
 
-struct State {
+struct CoordinatorState {
     manager: ViewManager,
-    keeper: Keeper<Resource>,
-    ways: BTreeMap<Incarnation, Way>,
+    keeper: LockServer<Resource>,
+    connections: BTreeMap<Incarnation, MemberConnection>,
 }
 
 /// The connection to a member of the term.
-struct Way {
+struct MemberConnection {
     /// The writer ID under which the member commits to the replicated metadata.
     writer: u64,
     /// Outgoing messages: a few for each lock and each view change.
-    to: UnboundedSender<Heard>,
-    is_inside: bool,
+    sender: UnboundedSender<LeaderMessage>,
+    is_admitted: bool,
 }
 
-impl Lead {
+impl ClusterCoordinator {
     /// Starts a term with this node as its only member.
-    pub(crate) fn begin(links: Arc<dyn Links>, me: Incarnation) -> (Arc<Lead>, Arc<Term>) {
+    pub(crate) fn begin(links: Arc<dyn Links>, me: Incarnation) -> (Arc<ClusterCoordinator>, Arc<Term>) {
         let options = Options::default();
-        let (to, queue) = mpsc::unbounded_channel();
-        let ways = BTreeMap::from([(me, Way { writer: links.writer(), to, is_inside: true })]);
-        let grace = links.grace();
-        let keeper = if grace.is_zero() { Keeper::default() } else { Keeper::succeeding() };
-        let state = State { manager: ViewManager::new(options, me), keeper, ways };
-        let lead = Arc::new(Lead {
+        let (sender, queue) = mpsc::unbounded_channel();
+        let connections =
+            BTreeMap::from([(me, MemberConnection { writer: links.writer(), sender, is_admitted: true })]);
+        let grace = links.remaining_grace();
+        let keeper = if grace.is_zero() { LockServer::default() } else { LockServer::with_grace_period() };
+        let state = CoordinatorState { manager: ViewManager::new(options, me), keeper, connections };
+        let cluster_coordinator = Arc::new(ClusterCoordinator {
             links: links.clone(),
             options,
             began: Instant::now(),
@@ -80,22 +81,22 @@ impl Lead {
             node: OnceLock::new(),
         });
         // This node's own lock requests use the same protocol as those of other nodes.
-        let (own, served) = Conversation::pair();
-        let serving = lead.clone();
+        let (own, served) = RpcStream::pair();
+        let serving = cluster_coordinator.clone();
         tokio::spawn(async move { serving.serve(me, served, queue).await });
-        tokio::spawn(run_timers(Arc::downgrade(&lead)));
-        let succeeding = Arc::downgrade(&lead);
+        tokio::spawn(run_timers(Arc::downgrade(&cluster_coordinator)));
+        let succeeding = Arc::downgrade(&cluster_coordinator);
         tokio::spawn(async move {
             tokio::time::sleep(grace).await;
-            if let Some(lead) = succeeding.upgrade() {
-                lead.keep(Keeper::is_alone);
+            if let Some(cluster_coordinator) = succeeding.upgrade() {
+                cluster_coordinator.update_locks(LockServer::end_grace_period);
             }
         });
-        (lead, Term::leading(links, me, own))
+        (cluster_coordinator, Term::for_coordinator(links, me, own))
     }
 
     /// Sets the node that recovers the transactions of failed nodes.
-    pub(crate) fn is_of(&self, node: Weak<NodeContext>) {
+    pub(crate) fn set_node(&self, node: Weak<NodeContext>) {
         // This is called only once, when the node is opened.
         let _ = self.node.set(node);
     }
@@ -106,7 +107,7 @@ impl Lead {
         node: &NodeContext,
         from: NodeId,
         writer: u64,
-        conversation: Conversation,
+        stream: RpcStream,
     ) -> Result<()> {
         if !node.sites.nodes().iter().any(|member| member.node == from) {
             return Err(Error::new(
@@ -115,21 +116,21 @@ impl Lead {
             )
             .hint("Start it with an empty data directory to join the cluster again."));
         }
-        let (to, queue) = mpsc::unbounded_channel();
+        let (sender, queue) = mpsc::unbounded_channel();
         let entering = self.entering.lock().await;
-        let who = Incarnation { node: from, run: node.home.next_run().await? };
-        self.state.lock().ways.insert(who, Way { writer, to, is_inside: false });
-        self.step(Input::Enter(who));
+        let incarnation = Incarnation { node: from, run: node.home.next_incarnation().await? };
+        self.state.lock().connections.insert(incarnation, MemberConnection { writer, sender, is_admitted: false });
+        self.step(Input::Join(incarnation));
         drop(entering);
         let waiting = async {
-            while self.state.lock().ways.get(&who).is_some_and(|way| !way.is_inside) {
-                tokio::time::sleep(SIGN).await;
-                self.step(Input::Heard(who));
+            while self.state.lock().connections.get(&incarnation).is_some_and(|connection| !connection.is_admitted) {
+                tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+                self.step(Input::Heartbeat(incarnation));
             }
             std::future::pending().await
         };
         tokio::select! {
-            served = self.serve(who, conversation, queue) => served,
+            served = self.serve(incarnation, stream, queue) => served,
             () = waiting => Ok(()),
         }
     }
@@ -137,60 +138,73 @@ impl Lead {
     /// Removes a node from the term because it was removed from the cluster.
     pub(crate) fn dismiss(self: &Arc<Self>, node: NodeId) {
         let (_, view) = self.state.lock().manager.view();
-        view.into_iter().filter(|who| who.node == node).for_each(|who| self.step(Input::Left(who)));
+        view.into_iter()
+            .filter(|incarnation| incarnation.node == node)
+            .for_each(|incarnation| self.step(Input::Left(incarnation)));
     }
 
     async fn serve(
         self: &Arc<Self>,
-        who: Incarnation,
-        conversation: Conversation,
-        mut queue: UnboundedReceiver<Heard>,
+        incarnation: Incarnation,
+        stream: RpcStream,
+        mut queue: UnboundedReceiver<LeaderMessage>,
     ) -> Result<()> {
         let epoch = self.links.epoch();
-        let Conversation { outgoing, mut incoming } = conversation;
-        let telling = async {
-            while let Some(heard) = queue.recv().await {
-                outgoing.send(wire::encode(epoch, &heard)?).await?;
+        let RpcStream { outgoing, mut incoming } = stream;
+        let sending = async {
+            while let Some(message) = queue.recv().await {
+                outgoing.send(wire::encode(epoch, &message)?).await?;
             }
             Ok(())
         };
-        let listening = async {
+        let receiving = async {
             while let Some(message) = incoming.next().await {
-                self.hears(who, wire::decode(epoch, &message?)?);
+                self.handle_message(incarnation, wire::decode(epoch, &message?)?);
             }
             Ok(())
         };
         // Send and receive concurrently, because neither may block the other.
         tokio::select! {
-            ended = telling => ended,
-            ended = listening => ended,
+            ended = sending => ended,
+            ended = receiving => ended,
         }
     }
 
-    fn hears(self: &Arc<Self>, who: Incarnation, said: Said) {
-        match said {
-            Said::Wants(resource, mode) => self.keep(|keeper| keeper.wants(who, resource, mode)),
-            Said::Keeps(resource, left, number) => self.keep(|keeper| keeper.keeps(who, resource, left, number)),
-            Said::Alive(sign) => {
-                let lease = self.options.lease.min(self.links.tenure());
+    fn handle_message(self: &Arc<Self>, incarnation: Incarnation, message: MemberMessage) {
+        match message {
+            MemberMessage::RequestLock(resource, mode) => {
+                self.update_locks(|keeper| keeper.request(incarnation, resource, mode))
+            }
+            MemberMessage::ReleaseLock(resource, left, number) => {
+                self.update_locks(|keeper| keeper.downgrade(incarnation, resource, left, number))
+            }
+            MemberMessage::Heartbeat(sent_at) => {
+                let lease = self.options.lease.min(self.links.remaining_tenure());
                 let state = self.state.lock();
-                if let Some(way) = state.ways.get(&who).filter(|_| state.manager.includes(who) && !lease.is_zero()) {
+                if let Some(connection) = state
+                    .connections
+                    .get(&incarnation)
+                    .filter(|_| state.manager.includes(incarnation) && !lease.is_zero())
+                {
                     // A failed send means that the member has disconnected.
-                    let _ = way.to.send(Heard::Lease(sign, lease));
+                    let _ = connection.sender.send(LeaderMessage::Lease(sent_at, lease));
                 }
                 drop(state);
-                self.step(Input::Heard(who));
+                self.step(Input::Heartbeat(incarnation));
             }
-            Said::Knows(version) => self.step(Input::Knows(who, version)),
-            Said::Leaves => self.step(Input::Left(who)),
+            MemberMessage::AckView(version) => self.step(Input::Acknowledged(incarnation, version)),
+            MemberMessage::Leave => self.step(Input::Left(incarnation)),
         }
     }
 
-    fn keep(&self, change: impl FnOnce(&mut Keeper<Resource>) -> Vec<(Incarnation, Told<Resource>)>) {
+    fn update_locks(
+        &self,
+        change: impl FnOnce(&mut LockServer<Resource>) -> Vec<(Incarnation, LockNotification<Resource>)>,
+    ) {
         let mut state = self.state.lock();
-        for (who, told) in change(&mut state.keeper) {
-            if let Some(way) = state.ways.get(&who) {
-                let _ = way.to.send(Heard::Lock(told));
+        for (incarnation, notice) in change(&mut state.keeper) {
+            if let Some(connection) = state.connections.get(&incarnation) {
+                let _ = connection.sender.send(LeaderMessage::Lock(notice));
             }
         }
     }
@@ -207,54 +221,60 @@ impl Lead {
             let (version, view) = state.manager.view();
             for effect in effects {
                 match effect {
-                    Effect::Tell => {
-                        for way in state.ways.values().filter(|way| way.is_inside) {
-                            let _ = way.to.send(Heard::View(version, view.clone()));
+                    Effect::Broadcast => {
+                        for connection in state.connections.values().filter(|connection| connection.is_admitted) {
+                            let _ = connection.sender.send(LeaderMessage::View(version, view.clone()));
                         }
                     }
-                    Effect::Admit(who) => {
+                    Effect::Admit(incarnation) => {
                         has_admitted = true;
-                        tracing::info!(node = %who.node, run = who.run, "node entered the term");
-                        if let Some(way) = state.ways.get_mut(&who) {
-                            way.is_inside = true;
-                            let _ = way.to.send(Heard::Admitted(who));
-                            let _ = way.to.send(Heard::View(version, view.clone()));
+                        tracing::info!(node = %incarnation.node, run = incarnation.run, "node entered the term");
+                        if let Some(connection) = state.connections.get_mut(&incarnation) {
+                            connection.is_admitted = true;
+                            let _ = connection.sender.send(LeaderMessage::Admitted(incarnation));
+                            let _ = connection.sender.send(LeaderMessage::View(version, view.clone()));
                         }
                     }
-                    Effect::Fence(who) => {
-                        if let Some(way) = state.ways.get_mut(&who) {
-                            way.is_inside = false;
-                            later.push((who, Some(way.writer)));
+                    Effect::Fence(incarnation) => {
+                        if let Some(connection) = state.connections.get_mut(&incarnation) {
+                            connection.is_admitted = false;
+                            later.push((incarnation, Some(connection.writer)));
                         }
                         // Do this before any node learns of the removal, because they then consult this node instead.
                         if let Some(node) = self.node() {
-                            node.coordinator.loses(who);
+                            node.coordinator.mark_coordinator_lost(incarnation);
                         }
                     }
-                    Effect::Over(who) => later.push((who, None)),
+                    Effect::Removed(incarnation) => later.push((incarnation, None)),
                 }
             }
         }
         self.changed.notify_one();
         if has_admitted && self.has_all_members() {
             // Every node has entered this term, so none is still acting in the previous one.
-            self.keep(Keeper::is_alone);
+            self.update_locks(LockServer::end_grace_period);
         }
-        for (who, writer) in later {
+        for (incarnation, writer) in later {
             match writer {
                 Some(writer) => {
-                    tracing::info!(node = %who.node, run = who.run, "node left the term");
-                    tokio::spawn(self.clone().fence(who, writer));
+                    tracing::info!(node = %incarnation.node, run = incarnation.run, "node left the term");
+                    tokio::spawn(self.clone().fence(incarnation, writer));
                 }
-                None => drop(tokio::spawn(self.clone().finish(who))),
+                None => drop(tokio::spawn(self.clone().recover_failed_node(incarnation))),
             }
         }
     }
 
     fn has_all_members(&self) -> bool {
-        let inside: BTreeSet<NodeId> =
-            self.state.lock().ways.iter().filter(|(_, way)| way.is_inside).map(|(who, _)| who.node).collect();
-        self.node().is_some_and(|node| node.sites.nodes().iter().all(|member| inside.contains(&member.node)))
+        let admitted: BTreeSet<NodeId> = self
+            .state
+            .lock()
+            .connections
+            .iter()
+            .filter(|(_, connection)| connection.is_admitted)
+            .map(|(incarnation, _)| incarnation.node)
+            .collect();
+        self.node().is_some_and(|node| node.sites.nodes().iter().all(|member| admitted.contains(&member.node)))
     }
 
     fn node(&self) -> Option<Arc<NodeContext>> {
@@ -262,50 +282,53 @@ impl Lead {
     }
 
     /// Returns true if this node's membership has ended, so that the next coordinator handles any remaining work.
-    fn is_over(&self) -> bool {
-        self.node().is_none_or(|node| node.coordinator.is_over())
+    fn has_ended(&self) -> bool {
+        self.node().is_none_or(|node| node.coordinator.has_ended())
     }
 
     /// Fences a failed node, so that it cannot record any more decisions.
-    async fn fence(self: Arc<Self>, who: Incarnation, writer: u64) {
+    async fn fence(self: Arc<Self>, incarnation: Incarnation, writer: u64) {
         if let Some(node) = self.node() {
-            node.sites.refuse(Lost::Run(who.run)).await;
+            node.sites.fence_databases(FenceTarget::Incarnation(incarnation.run)).await;
         }
-        while !self.is_over() {
+        while !self.has_ended() {
             match self.links.fence(writer).await {
-                Ok(()) => return self.step(Input::Fenced(who)),
-                Err(_) if self.is_over() => return,
-                Err(error) => tracing::warn!(node = %who.node, %error, "could not fence a failed node; retrying"),
+                Ok(()) => return self.step(Input::Fenced(incarnation)),
+                Err(_) if self.has_ended() => return,
+                Err(error) => {
+                    tracing::warn!(node = %incarnation.node, %error, "could not fence a failed node; retrying")
+                }
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Resolves a failed node's prepared transactions and releases its locks.
-    async fn finish(self: Arc<Self>, who: Incarnation) {
+    async fn recover_failed_node(self: Arc<Self>, incarnation: Incarnation) {
         if let Some(node) = self.node() {
-            node.sites.tell(Lost::Run(who.run), who.node).await;
+            node.sites.fence_nodes(FenceTarget::Incarnation(incarnation.run), incarnation.node).await;
         }
-        while let Some(node) = self.node().filter(|node| !node.coordinator.is_over()) {
-            match inherit(&node, who).await {
+        while let Some(node) = self.node().filter(|node| !node.coordinator.has_ended()) {
+            match take_over_decisions(&node, incarnation).await {
                 Ok(()) => break,
-                Err(_) if self.is_over() => return,
+                Err(_) if self.has_ended() => return,
                 Err(error) => {
-                    tracing::warn!(node = %who.node, %error, "could not read the decisions of a failed node; retrying")
+                    tracing::warn!(node = %incarnation.node, %error, "could not read the decisions of a failed node; retrying")
                 }
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
-        while self.node().is_some_and(|node| !node.coordinator.is_over() && !node.coordinator.is_settled()) {
-            tokio::time::sleep(PAUSE).await;
+        while self.node().is_some_and(|node| !node.coordinator.has_ended() && !node.coordinator.is_recovery_complete())
+        {
+            tokio::time::sleep(RETRY_DELAY).await;
         }
-        self.keep(|keeper| keeper.gone(who));
-        self.state.lock().ways.remove(&who);
+        self.update_locks(|keeper| keeper.remove_node(incarnation));
+        self.state.lock().connections.remove(&incarnation);
     }
 }
 
 /// Takes over the commit decisions and catalog changes of a failed node, which are final by now.
-async fn inherit(node: &NodeContext, who: Incarnation) -> Result<()> {
+async fn take_over_decisions(node: &NodeContext, incarnation: Incarnation) -> Result<()> {
     let branch = node.home.branch().await?;
     let log = coordinator::decisions(&*branch)?;
     let stored = persist::catalog(&*branch)?;
@@ -315,20 +338,20 @@ async fn inherit(node: &NodeContext, who: Incarnation) -> Result<()> {
         publish::received(node, catalog, dropped.clone());
         node.catalog.broadcast(&node.catalog.current.load_full(), dropped).await;
     }
-    node.coordinator.takes_over(who, log);
+    node.coordinator.take_over(incarnation, log);
     Ok(())
 }
 
 /// Fires the view manager's timers for as long as the term lasts.
-async fn run_timers(lead: Weak<Lead>) {
+async fn run_timers(cluster_coordinator: Weak<ClusterCoordinator>) {
     loop {
-        let Some(this) = lead.upgrade() else { return };
+        let Some(this) = cluster_coordinator.upgrade() else { return };
         let at = this.state.lock().manager.wake_at();
         let due = at.map(|at| this.began + Duration::from_millis(at.0));
         let sleeping = async {
             match due {
                 Some(due) => tokio::time::sleep_until(due).await,
-                None => tokio::time::sleep(SIGN).await,
+                None => tokio::time::sleep(HEARTBEAT_INTERVAL).await,
             }
         };
         tokio::select! {

@@ -2,13 +2,12 @@
 //!
 //! Invariant: replica groups stop when the last user of the context is gone.
 
-use crate::active::Active;
+use crate::active_transactions::ActiveTransactions;
 use crate::admission::Admission;
 use crate::catalog::CatalogManager;
-use crate::changes::Changes;
+use crate::change_counter::FragmentVersions;
 use crate::coordinator::Coordinator;
 use crate::deadlocks::DeadlockDetector;
-use crate::gates::Gates;
 use crate::home::Home;
 use crate::leaderless::Replicator;
 use crate::meter::Meters;
@@ -16,6 +15,7 @@ use crate::role::ClusterRole;
 use crate::sequences::Sequences;
 use crate::serving::ServingReplicas;
 use crate::sites::Sites;
+use crate::table_locks::TableLockManager;
 use atoll_model::{Error, Result};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -32,11 +32,11 @@ pub(crate) struct NodeContext {
     pub(crate) catalog: CatalogManager,
     pub(crate) sites: Arc<Sites>,
     pub(crate) coordinator: Arc<Coordinator>,
-    pub(crate) gates: Gates,
-    pub(crate) active: Active,
+    pub(crate) table_locks: TableLockManager,
+    pub(crate) active: ActiveTransactions,
     pub(crate) admission: Admission,
     pub(crate) sequences: Sequences,
-    pub(crate) changes: Changes,
+    pub(crate) changes: FragmentVersions,
     pub(crate) serving: ServingReplicas,
     pub(crate) meters: Meters,
     pub(crate) replicator: Option<Arc<Replicator>>,
@@ -48,7 +48,7 @@ impl NodeContext {
     pub(crate) fn deadlocks(&self) -> DeadlockDetector<'_> {
         DeadlockDetector {
             coordinator: &self.coordinator,
-            gates: &self.gates,
+            table_locks: &self.table_locks,
             active: &self.active,
             term: self.role.term.as_deref(),
         }

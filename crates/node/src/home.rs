@@ -3,7 +3,7 @@
 //! Invariant: a branch from [`Home::branch`] sees everything that any node committed before the call.
 
 use crate::persist;
-use crate::sequences::Journal;
+use crate::sequences::SequenceStore;
 use crate::term::Term;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
@@ -20,7 +20,7 @@ impl Home {
     /// Begins a branch on the node's metadata that sees the commits of all nodes.
     pub(crate) async fn branch(&self) -> Result<Arc<dyn Branch>> {
         if let Some(term) = &self.term {
-            term.links().caught_up().await?;
+            term.links().wait_until_caught_up().await?;
         }
         self.site.begin(BranchOptions::default()).await
     }
@@ -30,16 +30,16 @@ impl Home {
     ///
     /// # Errors
     /// Any error from writing the metadata.
-    pub(crate) async fn next_run(&self) -> Result<u32> {
+    pub(crate) async fn next_incarnation(&self) -> Result<u32> {
         let branch = self.branch().await?;
-        let run = draw_run(&*branch)?;
+        let run = allocate_incarnation(&*branch)?;
         branch.commit().await?;
         Ok(run)
     }
 }
 
 #[dyn_async]
-impl Journal for Home {
+impl SequenceStore for Home {
     async fn open(&self) -> Result<Arc<dyn Branch>> {
         self.branch().await
     }
@@ -49,7 +49,7 @@ impl Journal for Home {
 ///
 /// # Errors
 /// `ProgramLimit` if the numbers are exhausted, or any error from reading the metadata.
-pub(crate) fn draw_run(branch: &dyn Branch) -> Result<u32> {
+pub(crate) fn allocate_incarnation(branch: &dyn Branch) -> Result<u32> {
     let before: u64 = persist::read(branch, "incarnation counter", persist::STARTS, 1)?.unwrap_or(0);
     persist::write(branch, persist::STARTS, 1, &(before + 1))?;
     u32::try_from(before + 1).map_err(|_| Error::new(ErrorKind::ProgramLimit, "node incarnation numbers are exhausted"))

@@ -10,35 +10,34 @@
 //! | shared components | `context`, `publish`, `catalog`, `home`, `role`, `gates`, `deadlocks`, `sequences` |
 //! | atomic commit | `coordinator` |
 //! | sites and replication | `sites`, `groups`, `leaderless`, `ownership` |
-//! | cluster protocol | `term`, [`island`] |
+//! | cluster protocol | `term`, [`minority`] |
 //!
 //! Invariants: sites are accessed only through [`atoll_ports::site`]. A commit is one durable write at one participant,
 //! or one durable decision that every participant follows.
 
-mod active;
+mod active_transactions;
 mod admission;
 mod advisory;
 mod catalog;
-mod changes;
+mod change_counter;
 mod cluster_coordinator;
 mod context;
 mod coordinator;
-mod copies;
 mod deadlocks;
-mod definitions;
-mod gates;
 mod groups;
 mod home;
-pub mod island;
+mod indexed_catalog;
 mod leaderless;
 pub mod membership;
 mod meter;
+pub mod minority;
 mod misplaced;
 mod node;
 mod ownership;
 mod persist;
 mod publish;
 mod purge;
+mod replicas;
 mod role;
 mod route;
 mod rows;
@@ -47,11 +46,12 @@ mod serving;
 mod sites;
 mod splits;
 mod start;
+mod table_locks;
 mod term;
 mod time;
 mod transaction;
 mod verify;
-mod written;
+mod write_metrics;
 
 pub use coordinator::TransactionOptions;
 pub use leaderless::{Peers, Replicator};

@@ -19,7 +19,7 @@ const FORMAT: u32 = 1;
 
 /// The initial state of a new cluster.
 #[derive(Clone, Debug)]
-pub struct Founding {
+pub struct BootstrapState {
     /// The cluster ID. The server keeps its existing ID, because the names of its prepared transactions on external
     /// databases contain it.
     pub cluster: ClusterId,
@@ -32,15 +32,15 @@ pub struct Founding {
 ///
 /// # Errors
 /// Any error from reading the metadata.
-pub async fn founding(own: &dyn Site, node: NodeId) -> Result<Founding> {
-    let branch = own.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
+pub async fn bootstrap_state(home: &dyn Site, node: NodeId) -> Result<BootstrapState> {
+    let branch = home.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
     let cluster = persist::read(&*branch, "cluster ID", CLUSTER, 1)?.unwrap_or_else(|| ClusterId(rand::random()));
-    let catalog = placed(persist::catalog(&*branch)?.unwrap_or_else(Catalog::initial), node);
+    let catalog = assign_sites_to_node(persist::catalog(&*branch)?.unwrap_or_else(Catalog::initial), node);
     let mut values = persist::all(&*branch)?;
     values.retain(|(key, _)| ![CATALOG, CLUSTER, MEMBER].contains(&key.as_slice()));
     values.push((CATALOG.to_vec(), persist::encode(catalog.written_format(), &catalog)?));
     values.push((CLUSTER.to_vec(), persist::encode(1, &cluster)?));
-    Ok(Founding { cluster, values })
+    Ok(BootstrapState { cluster, values })
 }
 
 /// Reads the catalog from the replicated values, which `value` looks up by key.
@@ -55,8 +55,8 @@ pub fn catalog(value: impl FnOnce(&[u8]) -> Option<Vec<u8>>) -> Result<Option<Ca
 ///
 /// # Errors
 /// `NotInPrerequisiteState` if it has one, or any error from reading the metadata.
-pub async fn check_fresh(own: &dyn Site) -> Result<()> {
-    let branch = own.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
+pub async fn check_fresh(home: &dyn Site) -> Result<()> {
+    let branch = home.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
     if persist::catalog(&*branch)?.is_none() {
         return Ok(());
     }
@@ -75,8 +75,8 @@ pub async fn check_fresh(own: &dyn Site) -> Result<()> {
 ///
 /// # Errors
 /// Any error from writing the marker.
-pub async fn mark(own: &dyn Site, has_entered: bool) -> Result<()> {
-    let branch = own.begin(BranchOptions::default()).await?;
+pub async fn mark_as_member(home: &dyn Site, has_entered: bool) -> Result<()> {
+    let branch = home.begin(BranchOptions::default()).await?;
     persist::write(&*branch, MEMBER, FORMAT, &has_entered)?;
     persist::require_durable(&*branch)?;
     branch.commit().await.map(|_| ())
@@ -87,12 +87,12 @@ pub async fn mark(own: &dyn Site, has_entered: bool) -> Result<()> {
 ///
 /// # Errors
 /// Any error from reading the marker.
-pub async fn has_entered(own: &dyn Site) -> Result<bool> {
-    let branch = own.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
+pub async fn has_entered(home: &dyn Site) -> Result<bool> {
+    let branch = home.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
     Ok(persist::read(&*branch, "cluster membership marker", MEMBER, FORMAT)?.unwrap_or(true))
 }
 
-pub(crate) fn refuse_member(branch: &dyn Branch) -> Result<()> {
+pub(crate) fn reject_cluster_member(branch: &dyn Branch) -> Result<()> {
     if persist::read::<bool>(branch, "cluster membership marker", MEMBER, FORMAT)?.is_none() {
         return Ok(());
     }
@@ -101,7 +101,7 @@ pub(crate) fn refuse_member(branch: &dyn Branch) -> Result<()> {
 }
 
 /// Assigns the catalog's embedded sites to `node`, unless they already have a node.
-fn placed(mut catalog: Catalog, node: NodeId) -> Catalog {
+fn assign_sites_to_node(mut catalog: Catalog, node: NodeId) -> Catalog {
     for site in catalog.sites.values_mut().filter(|site| site.engine == SiteEngine::Embedded && site.node().is_none()) {
         Arc::make_mut(site).options.insert(Definition::NODE.to_owned(), node.to_string());
     }

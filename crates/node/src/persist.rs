@@ -20,7 +20,7 @@ pub(crate) const MEMBER: &[u8] = b"member";
 pub(crate) const DECISIONS: &[u8] = b"decision/";
 
 /// Key prefix of backfill checkpoints.
-pub(crate) const COURSES: &[u8] = b"copy/";
+pub(crate) const CHECKPOINTS: &[u8] = b"copy/";
 
 /// Key prefix of the transaction history.
 pub(crate) const HISTORY: &[u8] = b"history/";
@@ -32,22 +32,22 @@ const HEADER: usize = 12;
 pub(crate) type Purge = (SiteId, FragmentId);
 
 /// Returns the key of a sequence's position.
-pub(crate) fn sequence(id: RelationId) -> Vec<u8> {
+pub(crate) fn sequence_key(id: RelationId) -> Vec<u8> {
     format!("sequence/{id}").into_bytes()
 }
 
 /// Returns the key of a backfill checkpoint.
-pub(crate) fn course(site: SiteId, fragment: FragmentId) -> Vec<u8> {
-    [COURSES, format!("{fragment}/{site}").as_bytes()].concat()
+pub(crate) fn checkpoint_key(site: SiteId, fragment: FragmentId) -> Vec<u8> {
+    [CHECKPOINTS, format!("{fragment}/{site}").as_bytes()].concat()
 }
 
 /// Returns the key of a replica group's roster.
-pub(crate) fn group(group: SiteId) -> Vec<u8> {
+pub(crate) fn roster_key(group: SiteId) -> Vec<u8> {
     format!("group/{group}").into_bytes()
 }
 
 /// Returns the key of a commit decision.
-pub(crate) fn decision(transaction: &TransactionId) -> Vec<u8> {
+pub(crate) fn decision_key(transaction: &TransactionId) -> Vec<u8> {
     [DECISIONS, transaction.to_string().as_bytes()].concat()
 }
 
@@ -148,8 +148,8 @@ mod tests {
     /// A catalog from before time types had a precision can be read, and a column without a precision is written in the
     /// old form.
     #[test]
-    fn columns_from_before_times_had_digits() -> Result<()> {
-        let stored = |ty: serde_json::Value| {
+    fn time_columns_without_precision_keep_old_format() -> Result<()> {
+        let read_list = |ty: serde_json::Value| {
             serde_json::json!({
                 "id": 2, "name": "at", "ty": ty, "not_null": true, "default": null, "missing": "Null", "generated": null,
                 "hidden": false,
@@ -160,7 +160,7 @@ mod tests {
             (serde_json::json!("TimestampTz"), SqlType::TimestampTz(None)),
             (serde_json::json!({ "Array": "Time" }), SqlType::Array(Box::new(SqlType::Time(None)))),
         ] {
-            let old = encode(CATALOG_FORMAT, &stored(ty))?;
+            let old = encode(CATALOG_FORMAT, &read_list(ty))?;
             let column: Column = decode("catalog", CATALOG_FORMAT, &old)?;
             assert_eq!(column.ty, read);
             let again: serde_json::Value = decode("catalog", CATALOG_FORMAT, &encode(CATALOG_FORMAT, &column)?)?;

@@ -2,10 +2,10 @@
 //!
 //! Invariant: catalogs are published in the order of their versions, before the catalog lock is released.
 
-use crate::catalog::Pending;
+use crate::catalog::PendingPurge;
 use crate::context::NodeContext;
-use crate::definitions::Definitions;
 use crate::groups::{MemberSites, Setting};
+use crate::indexed_catalog::Definitions;
 use crate::persist::Purge;
 use atoll_model::{Catalog, SiteId};
 use std::collections::BTreeSet;
@@ -14,10 +14,10 @@ use std::sync::{Arc, Weak};
 /// Applies the catalog that the node opened with.
 pub(crate) fn initial(node: &NodeContext) {
     let definitions = node.catalog.current.load_full();
-    node.sites.ownership.follow(&definitions.catalog);
+    node.sites.ownership.apply_catalog(&definitions.catalog);
     drive_groups(node, &definitions.catalog);
     replicate(node, &definitions.catalog);
-    fit_admission(node, &definitions);
+    resize_admission(node, &definitions);
 }
 
 /// Makes a committed catalog the current one.
@@ -25,19 +25,19 @@ pub(crate) fn committed(node: &NodeContext, definitions: Arc<Definitions>, dropp
     replicate(node, &definitions.catalog);
     node.catalog.current.store(definitions.clone());
     for site in definitions.sites.values() {
-        if let Err(error) = node.sites.follow(site) {
+        if let Err(error) = node.sites.reopen_if_altered(site) {
             tracing::error!(site = site.name, %error, "could not open an altered site; keeping its previous connection options");
         }
     }
-    node.sites.ownership.follow(&definitions.catalog);
+    node.sites.ownership.apply_catalog(&definitions.catalog);
     drive_groups(node, &definitions.catalog);
-    fit_admission(node, &definitions);
+    resize_admission(node, &definitions);
     let sites = definitions.sites.values();
     node.coordinator.catalog_changed(sites.filter_map(|site| node.sites.participant(site.id).ok()));
-    node.gates.retain(|id| definitions.tables.contains_key(&id));
+    node.table_locks.retain(|id| definitions.tables.contains_key(&id));
     if !dropped.is_empty() {
         let (boundary, version) = (node.active.boundary(), definitions.version);
-        node.catalog.purges.lock().extend(dropped.into_iter().map(|purge| Pending { purge, boundary, version }));
+        node.catalog.purges.lock().extend(dropped.into_iter().map(|purge| PendingPurge { purge, boundary, version }));
     }
     node.serving.wake.notify_one();
     notify_observers(node);
@@ -57,7 +57,7 @@ pub(crate) fn received(node: &NodeContext, catalog: Catalog, dropped: Vec<Purge>
             tracing::error!(site = site.name, %error, "could not open a site created by another node");
         }
     }
-    committed(node, Definitions::following(&before, catalog), dropped);
+    committed(node, Definitions::updated_from(&before, catalog), dropped);
 }
 
 pub(crate) fn notify_observers(node: &NodeContext) {
@@ -69,15 +69,15 @@ pub(crate) fn notify_observers(node: &NodeContext) {
 /// Passes the catalog to the replicator, except in minority mode. That catalog hides unserved fragments, and
 /// replication needs the real one.
 fn replicate(node: &NodeContext, catalog: &Arc<Catalog>) {
-    if let Some(replicator) = node.replicator.as_ref().filter(|_| node.role.island.is_none()) {
-        replicator.follow(catalog);
+    if let Some(replicator) = node.replicator.as_ref().filter(|_| node.role.minority.is_none()) {
+        replicator.apply_catalog(catalog);
     }
 }
 
-fn fit_admission(node: &NodeContext, definitions: &Definitions) {
+fn resize_admission(node: &NodeContext, definitions: &Definitions) {
     let fragments = definitions.tables.values().flat_map(|table| &table.fragments);
     let used: BTreeSet<SiteId> = fragments.flat_map(|fragment| &fragment.replicas).copied().collect();
-    node.admission.fit(used.into_iter().filter_map(|id| node.sites.get(id).ok().map(|open| open.site)));
+    node.admission.resize(used.into_iter().filter_map(|id| node.sites.get(id).ok().map(|open| open.site)));
 }
 
 /// Starts or updates the group drivers to match a committed catalog.
@@ -89,7 +89,7 @@ fn drive_groups(node: &NodeContext, catalog: &Arc<Catalog>) {
         cluster: node.coordinator.cluster(),
         me: node.coordinator.me(),
     };
-    if !node.coordinator.is_over() {
-        node.sites.groups().values().for_each(|group| group.follow(&setting, catalog));
+    if !node.coordinator.has_ended() {
+        node.sites.groups().values().for_each(|group| group.apply_catalog(&setting, catalog));
     }
 }

@@ -3,10 +3,10 @@
 //! Invariant: a replica stays in the durable list from the commit that drops it until its rows are deleted, so a crash
 //! leaks nothing. IDs are never reused, so purging twice is harmless.
 
-use crate::catalog::Pending;
+use crate::catalog::PendingPurge;
 use crate::context::NodeContext;
 use crate::persist::{self, PURGES};
-use crate::term::Question;
+use crate::term::NodeRequest;
 use atoll_model::ErrorKind::{AdminShutdown, CannotConnectNow, CoordinatorChanged, SiteUnavailable};
 use atoll_model::{CatalogVersion, Result};
 use futures::future::try_join_all;
@@ -14,14 +14,14 @@ use std::sync::Weak;
 use std::time::Duration;
 
 /// Interval between checks for whether older transactions have ended.
-const PERIOD: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Processes the purge list until the node is dropped.
 pub(crate) async fn run(node: Weak<NodeContext>) {
     loop {
-        tokio::time::sleep(PERIOD).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
-        match once(&node).await {
+        match purge_ready(&node).await {
             // The next coordinator reloads the list.
             Err(error) if error.kind() == CoordinatorChanged => {}
             // Users of a site already report that it is down, and a node that is starting or stopping is not a problem.
@@ -35,15 +35,19 @@ pub(crate) async fn run(node: Weak<NodeContext>) {
 }
 
 /// Purges the replicas that no transaction can read any more.
-pub(crate) async fn once(node: &NodeContext) -> Result<()> {
+pub(crate) async fn purge_ready(node: &NodeContext) -> Result<()> {
     let oldest = node.active.oldest().unwrap_or(u64::MAX);
-    let mut ready: Vec<Pending> = node.catalog.purges.lock().iter().filter(|p| p.boundary <= oldest).copied().collect();
+    let mut ready: Vec<PendingPurge> =
+        node.catalog.purges.lock().iter().filter(|p| p.boundary <= oldest).copied().collect();
     if ready.is_empty() {
         return Ok(());
     }
     if let Some(term) = &node.role.term {
-        let asked = term.others().into_iter().map(|who| term.ask::<CatalogVersion>(who.node, &Question::InUse));
-        let in_use = try_join_all(asked).await?;
+        let requests = term
+            .other_members()
+            .into_iter()
+            .map(|peer| term.call::<CatalogVersion>(peer.node, &NodeRequest::OldestCatalog));
+        let in_use = try_join_all(requests).await?;
         ready.retain(|pending| in_use.iter().all(|oldest| *oldest >= pending.version));
     }
     let (mut done, mut outcome) = (vec![], Ok(()));
@@ -61,13 +65,13 @@ pub(crate) async fn once(node: &NodeContext) -> Result<()> {
     // The catalog lock serializes writers of the list.
     let _ddl = node.catalog.lock().await?;
     let branch = node.home.branch().await?;
-    let mut stored = persist::purges(&*branch)?;
-    stored.retain(|p| !done.contains(p));
-    persist::write(&*branch, PURGES, persist::PURGES_FORMAT, &stored)?;
+    let mut read_list = persist::purges(&*branch)?;
+    read_list.retain(|p| !done.contains(p));
+    persist::write(&*branch, PURGES, persist::PURGES_FORMAT, &read_list)?;
     branch.commit().await?;
     node.catalog.forget_purged(&done);
     if let Some(term) = &node.role.term {
-        term.tell_purged(&done).await;
+        term.broadcast_purged(&done).await;
     }
     tracing::debug!(fragments = done.len(), "purged dropped fragments");
     outcome

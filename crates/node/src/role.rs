@@ -2,8 +2,8 @@
 //!
 //! Invariant: the role never changes. A new term starts a new [`Node`](crate::Node).
 
-use crate::island::{Remains, without_majority};
-use crate::term::{Question, Term};
+use crate::minority::{MinorityState, no_majority_error};
+use crate::term::{NodeRequest, Term};
 use atoll_model::Result;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
@@ -13,19 +13,19 @@ pub(crate) struct ClusterRole {
     /// The current term; `None` for a standalone server.
     pub(crate) term: Option<Arc<Term>>,
     /// Set if the node cannot reach a majority.
-    pub(crate) island: Option<Remains>,
+    pub(crate) minority: Option<MinorityState>,
 }
 
 impl ClusterRole {
     /// Returns true if this node is the coordinator or a standalone server. It then runs the cluster-wide tasks:
     /// replica backfill, purging dropped fragments, and sequence allocation.
-    pub(crate) fn leads(&self) -> bool {
-        self.follows().is_none()
+    pub(crate) fn is_coordinator(&self) -> bool {
+        self.follower_term().is_none()
     }
 
     /// Returns the term if another node is its coordinator.
-    pub(crate) fn follows(&self) -> Option<&Arc<Term>> {
-        self.term.as_ref().filter(|term| !term.leads())
+    pub(crate) fn follower_term(&self) -> Option<&Arc<Term>> {
+        self.term.as_ref().filter(|term| !term.is_coordinator())
     }
 
     /// Resolves when the node leaves its term. It never resolves for a standalone server.
@@ -38,7 +38,7 @@ impl ClusterRole {
 
     /// Returns true if this node runs the background tasks that change the catalog.
     pub(crate) fn runs_maintenance(&self) -> bool {
-        self.leads() && self.island.is_none()
+        self.is_coordinator() && self.minority.is_none()
     }
 
     /// Checks that this node's lease is still valid. Call it after a read: if the lease has expired, the result may be
@@ -55,17 +55,21 @@ impl ClusterRole {
     /// # Errors
     /// `CannotConnectNow` in minority mode.
     pub(crate) fn check_majority(&self) -> Result<()> {
-        if self.island.is_some() { Err(without_majority()) } else { Ok(()) }
+        if self.minority.is_some() { Err(no_majority_error()) } else { Ok(()) }
     }
 
     /// Appends the other nodes' responses to a request to `local`, skipping nodes that do not respond.
-    pub(crate) async fn with_others<T: DeserializeOwned>(&self, mut own: Vec<T>, question: &Question) -> Vec<T> {
+    pub(crate) async fn gather_from_peers<T: DeserializeOwned>(
+        &self,
+        mut local: Vec<T>,
+        request: &NodeRequest,
+    ) -> Vec<T> {
         if let Some(term) = &self.term {
-            let asked = term.others().into_iter().map(|who| term.ask::<Vec<T>>(who.node, question));
-            for answer in futures::future::join_all(asked).await {
-                own.extend(answer.unwrap_or_default());
+            let requests = term.other_members().into_iter().map(|peer| term.call::<Vec<T>>(peer.node, request));
+            for response in futures::future::join_all(requests).await {
+                local.extend(response.unwrap_or_default());
             }
         }
-        own
+        local
     }
 }

@@ -4,12 +4,12 @@
 //! Invariant: a writer conflicts with every holder of the row's lock on the first replica. For a leaderless table, this
 //! holds only on the replica to which it writes.
 
-use atoll_model::{Building, Error, ErrorKind, Fragment, Replication, Result, SiteId, Table};
+use atoll_model::{Error, ErrorKind, Fragment, PendingReplica, Replication, Result, SiteId, Table};
 use atoll_ports::site::Replica;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-static NONE: BTreeMap<SiteId, Building> = BTreeMap::new();
+static NO_REPLICAS: BTreeMap<SiteId, PendingReplica> = BTreeMap::new();
 
 /// The replicas of one fragment, grouped by how a transaction uses them.
 #[derive(Clone, Copy)]
@@ -22,7 +22,7 @@ pub(crate) struct Route<'a> {
     /// Changes are applied to each of these, and the commit waits for all of them.
     pub(crate) writes: &'a [SiteId],
     /// Replicas under backfill, which receive row images after the others are written.
-    pub(crate) images: &'a BTreeMap<SiteId, Building>,
+    pub(crate) images: &'a BTreeMap<SiteId, PendingReplica>,
     /// True if no replica has all rows.
     pub(crate) is_lost: bool,
 }
@@ -36,7 +36,7 @@ impl<'a> Route<'a> {
             Replication::All | Replication::Quorum => joining,
             // Joining replicas catch up through replication. Rows go to [one](Route::at) replica, and definitions go to
             // all.
-            Replication::Leaderless(_) => &NONE,
+            Replication::Leaderless(_) => &NO_REPLICAS,
         };
         Some(Route { reads: replicas, locks: replicas, writes: replicas, images, is_lost: *lost })
     }
@@ -48,7 +48,7 @@ impl<'a> Route<'a> {
     }
 
     /// Returns the replica to write if there is exactly one and no backfill is in progress.
-    pub(crate) fn only(&self) -> Option<SiteId> {
+    pub(crate) fn single_write_site(&self) -> Option<SiteId> {
         match self.writes {
             [only] if self.images.is_empty() => Some(*only),
             _ => None,
@@ -57,22 +57,22 @@ impl<'a> Route<'a> {
 }
 
 pub(crate) fn replica(table: &Arc<Table>, at: usize, site: SiteId) -> Result<Replica> {
-    let fragment = table.fragments.get(at).ok_or_else(|| no_fragment(table, at))?;
+    let fragment = table.fragments.get(at).ok_or_else(|| missing_fragment_error(table, at))?;
     table.check_not_lost(fragment)?;
     Ok(Replica { site, fragment: fragment.id, table: table.clone() })
 }
 
 pub(crate) fn of_fragment(table: &Table, at: usize) -> Result<Route<'_>> {
-    Route::of(table, at).ok_or_else(|| no_fragment(table, at))
+    Route::of(table, at).ok_or_else(|| missing_fragment_error(table, at))
 }
 
 /// Returns the replica whose locks and unique index entries represent all replicas of the fragment.
 pub(crate) fn first_replica(table: &Arc<Table>, at: usize) -> Result<Replica> {
-    let site = of_fragment(table, at)?.locks.first().ok_or_else(|| no_fragment(table, at))?;
+    let site = of_fragment(table, at)?.locks.first().ok_or_else(|| missing_fragment_error(table, at))?;
     replica(table, at, *site)
 }
 
-pub(crate) fn no_fragment(table: &Table, at: usize) -> Error {
+pub(crate) fn missing_fragment_error(table: &Table, at: usize) -> Error {
     Error::new(ErrorKind::SerializationFailure, format!("table \"{}\" no longer has fragment {at}", table.name))
         .hint("The table's definition has changed. Retry the transaction.")
 }

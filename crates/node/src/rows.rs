@@ -12,7 +12,7 @@ use std::fmt::Write as _;
 use std::ops::Bound;
 
 /// Converts a batch whose columns have the given types to rows.
-pub(crate) fn of_batch(batch: &RecordBatch, types: &[&SqlType]) -> Result<Vec<Row>> {
+pub(crate) fn from_batch(batch: &RecordBatch, types: &[&SqlType]) -> Result<Vec<Row>> {
     for (column, ty) in batch.columns().iter().zip(types) {
         if *column.data_type() != ty.arrow() {
             return Err(Error::internal(format!("a site returned {} for a column of type {ty}", column.data_type())));
@@ -34,82 +34,82 @@ pub(crate) type Key = Vec<Value>;
 
 /// Consecutive rows of a replica, in key order.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Run {
+pub(crate) struct RowRun {
     pub(crate) rows: Vec<Row>,
     /// True if the run reaches the end of the replica.
-    pub(crate) whole: bool,
+    pub(crate) reaches_end: bool,
 }
 
 /// Returns true if two rows or keys have the same values.
-pub(crate) fn same(a: &[Value], b: &[Value]) -> bool {
+pub(crate) fn same_values(a: &[Value], b: &[Value]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.matches(b))
 }
 
 /// Returns the change that turns the row `current` into `wanted`, if they differ.
-pub(crate) fn change(there: Option<Row>, wanted: Option<Row>) -> Option<RowChange> {
-    match (there, wanted) {
+pub(crate) fn row_change(current: Option<Row>, wanted: Option<Row>) -> Option<RowChange> {
+    match (current, wanted) {
         (None, None) => None,
         (None, Some(new)) => Some(RowChange::Insert(new)),
         (Some(old), None) => Some(RowChange::Delete(old)),
-        (Some(old), Some(new)) => (!same(&old, &new)).then_some(RowChange::Update { old, new }),
+        (Some(old), Some(new)) => (!same_values(&old, &new)).then_some(RowChange::Update { old, new }),
     }
 }
 
 /// The final state of a key after a set of changes.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Image {
+pub(crate) struct AfterImage {
     pub(crate) key: Key,
     /// The row with this key, or `None` if it was deleted.
     pub(crate) row: Option<Row>,
 }
 
 /// Returns the final state of each key that `changes` affects.
-pub(crate) fn images(table: &Table, changes: Vec<RowChange>) -> Vec<Image> {
+pub(crate) fn after_images(table: &Table, changes: Vec<RowChange>) -> Vec<AfterImage> {
     // Old rows are removed before new ones are added, so one call can free a key and reuse it.
-    let (mut gone, mut come) = (vec![], vec![]);
+    let (mut removed, mut added) = (vec![], vec![]);
     for change in changes {
         match change {
-            RowChange::Insert(new) => come.push(new),
-            RowChange::Delete(old) => gone.push(table.key_of(&old)),
+            RowChange::Insert(new) => added.push(new),
+            RowChange::Delete(old) => removed.push(table.key_of(&old)),
             RowChange::Update { old, new } => {
-                gone.push(table.key_of(&old));
-                come.push(new);
+                removed.push(table.key_of(&old));
+                added.push(new);
             }
         }
     }
-    let mut images: Vec<Image> =
-        come.into_iter().map(|row| Image { key: table.key_of(&row), row: Some(row) }).collect();
-    images.extend(gone.into_iter().map(|key| Image { key, row: None }));
+    let mut images: Vec<AfterImage> =
+        added.into_iter().map(|row| AfterImage { key: table.key_of(&row), row: Some(row) }).collect();
+    images.extend(removed.into_iter().map(|key| AfterImage { key, row: None }));
     // The sort is stable, so an added row precedes a deletion of the same key.
     images.sort_by(|a, b| compare_keys(&a.key, &b.key));
-    images.dedup_by(|later, first| same(&later.key, &first.key));
+    images.dedup_by(|later, first| same_values(&later.key, &first.key));
     images
 }
 
 /// Size in bytes after which a run is truncated.
-const MOST_BYTES: usize = 8 << 20;
+const MAX_RUN_BYTES: usize = 8 << 20;
 
 /// Number of rows per scan batch.
 const BATCH: usize = 64;
 
 /// Reads up to `limit` rows of a replica in key order, starting after the key `after`.
-pub(crate) async fn run_of(branch: &dyn Branch, at: &Replica, after: Option<Key>, most: usize) -> Result<Run> {
+pub(crate) async fn read_run(branch: &dyn Branch, at: &Replica, after: Option<Key>, limit: usize) -> Result<RowRun> {
     let table = &at.table;
     let range = KeyRange { lower: after.map_or(Bound::Unbounded, Bound::Excluded), upper: Bound::Unbounded };
-    let request = ScanRequest { limit: Some(most), batch_size: BATCH, ..whole_rows(at, &range) };
+    let request = ScanRequest { limit: Some(limit), batch_size: BATCH, ..whole_rows(at, &range) };
     let types: Vec<&SqlType> = table.columns.iter().map(|c| &c.ty).collect();
     let mut batches = branch.scan(at, request)?;
-    let (mut run, mut bytes) = (Run { rows: Vec::new(), whole: true }, 0);
+    let (mut run, mut bytes) = (RowRun { rows: Vec::new(), reaches_end: true }, 0);
     while let Some(batch) = batches.try_next().await? {
-        let rows = of_batch(&batch, &types)?;
+        let rows = from_batch(&batch, &types)?;
         bytes += rows.iter().flatten().map(Value::size).sum::<usize>();
         run.rows.extend(rows);
-        if bytes > MOST_BYTES {
-            run.whole = false;
+        if bytes > MAX_RUN_BYTES {
+            run.reaches_end = false;
             return Ok(run);
         }
     }
-    run.whole = run.rows.len() < most;
+    run.reaches_end = run.rows.len() < limit;
     Ok(run)
 }
 
@@ -119,13 +119,13 @@ const SCAN_BATCH_ROWS: usize = 8192;
 pub(crate) type Chunks = BoxStream<'static, Result<Vec<Vec<Value>>>>;
 
 /// Scans the given columns of all rows of a replica, in the order of an index or of the primary key.
-pub(crate) fn columns_of(
+pub(crate) fn scan_columns(
     branch: &dyn Branch,
-    copy: &Replica,
+    target_replica: &Replica,
     index: Option<IndexId>,
     positions: &[usize],
 ) -> Result<Chunks> {
-    let types: Vec<SqlType> = positions.iter().map(|p| copy.table.columns[*p].ty.clone()).collect();
+    let types: Vec<SqlType> = positions.iter().map(|p| target_replica.table.columns[*p].ty.clone()).collect();
     let request = ScanRequest {
         columns: positions.to_vec(),
         index,
@@ -134,8 +134,8 @@ pub(crate) fn columns_of(
         limit: None,
         batch_size: SCAN_BATCH_ROWS,
     };
-    let batches = branch.scan(copy, request)?;
-    let rows = batches.map(move |batch| of_batch(&batch?, &types.iter().collect::<Vec<_>>()));
+    let batches = branch.scan(target_replica, request)?;
+    let rows = batches.map(move |batch| from_batch(&batch?, &types.iter().collect::<Vec<_>>()));
     Ok(rows.boxed())
 }
 

@@ -17,8 +17,8 @@ use tokio::sync::Mutex;
 
 const FORMAT: u32 = 1;
 /// Number of values in the first lease. The size doubles with each lease, up to `MAX_LEASE`.
-const FIRST_LEASE: u64 = 32;
-const LAST_LEASE: u64 = 4096;
+const INITIAL_LEASE: u64 = 32;
+const MAX_LEASE: u64 = 4096;
 
 /// The position of a sequence, as stored on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -39,46 +39,51 @@ struct Counter {
 }
 
 /// A sequence and its counter, which is locked while values are allocated.
-type Counted = (Arc<Sequence>, Arc<Mutex<Counter>>);
+type SequenceEntry = (Arc<Sequence>, Arc<Mutex<Counter>>);
 
 /// The counters of the sequences used since startup.
 #[derive(Default)]
 pub(crate) struct Sequences {
-    counters: RwLock<HashMap<RelationId, Counted>>,
+    counters: RwLock<HashMap<RelationId, SequenceEntry>>,
 }
 
 /// Storage for sequence positions. Each write uses a new branch on the node's home site.
 #[atoll_macros::dyn_async]
-pub(crate) trait Journal: Send + Sync {
+pub(crate) trait SequenceStore: Send + Sync {
     async fn open(&self) -> Result<Arc<dyn Branch>>;
 }
 
 impl Sequences {
     /// Registers a sequence that a transaction has created but not yet committed.
-    pub(crate) fn created(&self, sequence: &Arc<Sequence>) {
+    pub(crate) fn register_created(&self, sequence: &Arc<Sequence>) {
         let position = Position { next: Some(sequence.start), last: None };
-        let counter = Counter { position, leased: 0, lease: FIRST_LEASE, durable: false };
+        let counter = Counter { position, leased: 0, lease: INITIAL_LEASE, durable: false };
         self.counters.write().insert(sequence.id, (sequence.clone(), Arc::new(Mutex::new(counter))));
     }
 
     /// Writes the position of a new sequence to the branch that commits its creation. `serves_locally` is true if this
     /// process continues to allocate its values.
-    pub(crate) async fn write_created(&self, sequence: &Arc<Sequence>, branch: &dyn Branch, keeps: bool) -> Result<()> {
+    pub(crate) async fn write_created(
+        &self,
+        sequence: &Arc<Sequence>,
+        branch: &dyn Branch,
+        serves_locally: bool,
+    ) -> Result<()> {
         let found = self.counters.read().get(&sequence.id).map(|(_, c)| c.clone());
         let position = match found {
             Some(counter) => {
                 let mut counter = counter.lock().await;
                 // The first lease is stored with the creation. Its unused values are released at a clean shutdown.
-                counter.leased = if keeps { FIRST_LEASE } else { 0 };
-                Position { next: ahead(sequence, counter.position.next, counter.leased), ..counter.position }
+                counter.leased = if serves_locally { INITIAL_LEASE } else { 0 };
+                Position { next: value_after(sequence, counter.position.next, counter.leased), ..counter.position }
             }
             None => Position { next: Some(sequence.start), last: None },
         };
-        persist::write(branch, &persist::sequence(sequence.id), FORMAT, &position)
+        persist::write(branch, &persist::sequence_key(sequence.id), FORMAT, &position)
     }
 
     /// Records that the creation of a sequence has committed.
-    pub(crate) async fn committed(&self, sequence: RelationId) {
+    pub(crate) async fn mark_committed(&self, sequence: RelationId) {
         // From now on, values beyond the first lease require a durable write.
         let found = self.counters.read().get(&sequence).map(|(_, c)| c.clone());
         if let Some(counter) = found {
@@ -102,22 +107,23 @@ impl Sequences {
         self.counters.read().get(&sequence).map(|(s, _)| s.clone())
     }
 
-    async fn counter(&self, sequence: &Arc<Sequence>, journal: &dyn Journal) -> Result<Arc<Mutex<Counter>>> {
+    async fn counter(&self, sequence: &Arc<Sequence>, store: &dyn SequenceStore) -> Result<Arc<Mutex<Counter>>> {
         if let Some((_, counter)) = self.counters.read().get(&sequence.id) {
             return Ok(counter.clone());
         }
-        let branch = journal.open().await?;
-        let stored: Option<Position> = persist::read(&*branch, "sequence", &persist::sequence(sequence.id), FORMAT)?;
+        let branch = store.open().await?;
+        let stored: Option<Position> =
+            persist::read(&*branch, "sequence", &persist::sequence_key(sequence.id), FORMAT)?;
         branch.rollback();
         let position = stored.unwrap_or(Position { next: Some(sequence.start), last: None });
-        let counter = Counter { position, leased: 0, lease: FIRST_LEASE, durable: true };
+        let counter = Counter { position, leased: 0, lease: INITIAL_LEASE, durable: true };
         let mut counters = self.counters.write();
         Ok(counters.entry(sequence.id).or_insert_with(|| (sequence.clone(), Arc::new(Mutex::new(counter)))).1.clone())
     }
 
     /// Allocates `count` consecutive values and returns the first.
-    pub(crate) async fn next(&self, sequence: &Arc<Sequence>, count: u32, journal: &dyn Journal) -> Result<i64> {
-        let counter = self.counter(sequence, journal).await?;
+    pub(crate) async fn next(&self, sequence: &Arc<Sequence>, count: u32, store: &dyn SequenceStore) -> Result<i64> {
+        let counter = self.counter(sequence, store).await?;
         let mut counter = counter.lock().await;
         let count = u64::from(count.max(1));
         let exhausted = || {
@@ -134,9 +140,9 @@ impl Sequences {
             None if sequence.cycle => restart,
             None => return Err(exhausted()),
         };
-        if steps(sequence, first) + 1 < count {
+        if remaining_steps(sequence, first) + 1 < count {
             // The values must be evenly spaced, so a cycling sequence skips those that remain before its limit.
-            if !sequence.cycle || steps(sequence, restart) + 1 < count {
+            if !sequence.cycle || remaining_steps(sequence, restart) + 1 < count {
                 return Err(exhausted());
             }
             first = restart;
@@ -147,15 +153,17 @@ impl Sequences {
         }
         if counter.durable && counter.leased < count {
             let lease = count.max(counter.lease);
-            let ahead =
-                Position { next: ahead(sequence, Some(first), lease), last: Some(last_of(sequence, first, lease)) };
-            write(sequence.id, &ahead, journal).await?;
+            let ahead = Position {
+                next: value_after(sequence, Some(first), lease),
+                last: Some(last_of(sequence, first, lease)),
+            };
+            write(sequence.id, &ahead, store).await?;
             counter.leased = lease;
-            counter.lease = (counter.lease * 2).min(LAST_LEASE);
+            counter.lease = (counter.lease * 2).min(MAX_LEASE);
         }
         counter.leased = counter.leased.saturating_sub(count);
         counter.position =
-            Position { next: ahead(sequence, Some(first), count), last: Some(last_of(sequence, first, count)) };
+            Position { next: value_after(sequence, Some(first), count), last: Some(last_of(sequence, first, count)) };
         Ok(first)
     }
 
@@ -165,7 +173,7 @@ impl Sequences {
         sequence: &Arc<Sequence>,
         value: i64,
         called: bool,
-        journal: &dyn Journal,
+        store: &dyn SequenceStore,
     ) -> Result<()> {
         if value < sequence.min || value > sequence.max {
             return Err(Error::new(
@@ -176,15 +184,15 @@ impl Sequences {
                 ),
             ));
         }
-        let counter = self.counter(sequence, journal).await?;
+        let counter = self.counter(sequence, store).await?;
         let mut counter = counter.lock().await;
         let position = if called {
-            Position { next: ahead(sequence, Some(value), 1), last: Some(value) }
+            Position { next: value_after(sequence, Some(value), 1), last: Some(value) }
         } else {
             Position { next: Some(value), last: None }
         };
         if counter.durable {
-            write(sequence.id, &position, journal).await?;
+            write(sequence.id, &position, store).await?;
         }
         counter.position = position;
         counter.leased = 0;
@@ -192,8 +200,8 @@ impl Sequences {
     }
 
     /// Returns the last value allocated and true, or the first value to be allocated and false.
-    pub(crate) async fn position(&self, sequence: &Arc<Sequence>, journal: &dyn Journal) -> Result<(i64, bool)> {
-        let counter = self.counter(sequence, journal).await?;
+    pub(crate) async fn position(&self, sequence: &Arc<Sequence>, store: &dyn SequenceStore) -> Result<(i64, bool)> {
+        let counter = self.counter(sequence, store).await?;
         let position = counter.lock().await.position;
         Ok(match position.last {
             Some(last) => (last, true),
@@ -202,13 +210,13 @@ impl Sequences {
     }
 
     /// Writes the exact positions, so that a clean shutdown leaves no gaps.
-    pub(crate) async fn give_back(&self, journal: &dyn Journal) -> Result<()> {
+    pub(crate) async fn release_leases(&self, store: &dyn SequenceStore) -> Result<()> {
         let counters: Vec<_> = self.counters.read().values().cloned().collect();
-        let branch = journal.open().await?;
+        let branch = store.open().await?;
         for (sequence, counter) in counters {
             let mut counter = counter.lock().await;
             if counter.durable && counter.leased > 0 {
-                persist::write(&*branch, &persist::sequence(sequence.id), FORMAT, &counter.position)?;
+                persist::write(&*branch, &persist::sequence_key(sequence.id), FORMAT, &counter.position)?;
                 counter.leased = 0;
             }
         }
@@ -216,32 +224,32 @@ impl Sequences {
     }
 }
 
-async fn write(id: RelationId, position: &Position, journal: &dyn Journal) -> Result<()> {
-    let branch = journal.open().await?;
-    persist::write(&*branch, &persist::sequence(id), FORMAT, position)?;
+async fn write(id: RelationId, position: &Position, store: &dyn SequenceStore) -> Result<()> {
+    let branch = store.open().await?;
+    persist::write(&*branch, &persist::sequence_key(id), FORMAT, position)?;
     branch.commit().await.map(|_| ())
 }
 
 /// Returns the number of increments between `from` and the sequence's limit.
-fn steps(sequence: &Sequence, from: i64) -> u64 {
-    let room = if sequence.increment > 0 {
+fn remaining_steps(sequence: &Sequence, from: i64) -> u64 {
+    let distance = if sequence.increment > 0 {
         i128::from(sequence.max) - i128::from(from)
     } else {
         i128::from(from) - i128::from(sequence.min)
     };
     // The distance is at most 2^64 - 1.
-    u64::try_from(room.max(0) / i128::from(sequence.increment.unsigned_abs())).unwrap_or(u64::MAX)
+    u64::try_from(distance.max(0) / i128::from(sequence.increment.unsigned_abs())).unwrap_or(u64::MAX)
 }
 
 /// Returns the value `count` increments after `from`, or `None` if it is beyond the limit.
-fn ahead(sequence: &Sequence, from: Option<i64>, count: u64) -> Option<i64> {
+fn value_after(sequence: &Sequence, from: Option<i64>, count: u64) -> Option<i64> {
     let from = from?;
-    (steps(sequence, from) >= count)
+    (remaining_steps(sequence, from) >= count)
         .then(|| (i128::from(from) + i128::from(sequence.increment) * i128::from(count)) as i64)
 }
 
 /// Returns the last of `count` values starting at `first`, or the last value within the limit.
 fn last_of(sequence: &Sequence, first: i64, count: u64) -> i64 {
-    let count = steps(sequence, first).min(count.saturating_sub(1));
+    let count = remaining_steps(sequence, first).min(count.saturating_sub(1));
     (i128::from(first) + i128::from(sequence.increment) * i128::from(count)) as i64
 }

@@ -3,7 +3,7 @@
 //! Invariant: the set of serving replicas does not change while a serializable transaction commits.
 
 use crate::role::ClusterRole;
-use crate::term::{Guard, Question, Resource};
+use crate::term::{ClusterLockGuard, NodeRequest, Resource};
 use atoll_model::{Result, SiteId};
 use atoll_ports::site::BranchOptions;
 use atoll_protocol::locks::Mode;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, RwLockReadGuard, RwLockWriteGuard};
 
 /// A shared lock, held both locally and cluster-wide, that prevents changes to the set of serving replicas.
-pub(crate) type Serving<'a> = (RwLockReadGuard<'a, ()>, Option<Guard>);
+pub(crate) type ServingGuard<'a> = (RwLockReadGuard<'a, ()>, Option<ClusterLockGuard>);
 
 /// Coordinates changes to the set of serving replicas.
 pub(crate) struct ServingReplicas {
@@ -26,7 +26,7 @@ pub(crate) struct ServingReplicas {
     /// Wakes the replica maintenance task.
     pub(crate) wake: Arc<Notify>,
     /// Notified when a maintenance step completes or fails.
-    pub(crate) settled: Arc<Notify>,
+    pub(crate) step_finished: Arc<Notify>,
 }
 
 impl ServingReplicas {
@@ -36,7 +36,7 @@ impl ServingReplicas {
             lock: tokio::sync::RwLock::default(),
             down: Mutex::default(),
             wake: Arc::default(),
-            settled: Arc::default(),
+            step_finished: Arc::default(),
         }
     }
 
@@ -44,32 +44,32 @@ impl ServingReplicas {
     ///
     /// # Errors
     /// `LockTimeout` or `CoordinatorChanged`.
-    pub(crate) async fn share_serving(&self, timeout: Duration) -> Result<Serving<'_>> {
-        let among_all = self.lock_serving(Mode::Shared, timeout).await?;
-        Ok((self.lock.read().await, among_all))
+    pub(crate) async fn lock_serving_shared(&self, timeout: Duration) -> Result<ServingGuard<'_>> {
+        let cluster_guard = self.lock_serving(Mode::Shared, timeout).await?;
+        Ok((self.lock.read().await, cluster_guard))
     }
 
     /// Acquires the exclusive lock needed to change the set of serving replicas.
     ///
     /// # Errors
     /// `LockTimeout` or `CoordinatorChanged`.
-    pub(crate) async fn change_serving(&self) -> Result<(RwLockWriteGuard<'_, ()>, Option<Guard>)> {
-        let among_all = self.lock_serving(Mode::Exclusive, Duration::from_secs(30)).await?;
-        Ok((self.lock.write().await, among_all))
+    pub(crate) async fn lock_serving_exclusive(&self) -> Result<(RwLockWriteGuard<'_, ()>, Option<ClusterLockGuard>)> {
+        let cluster_guard = self.lock_serving(Mode::Exclusive, Duration::from_secs(30)).await?;
+        Ok((self.lock.write().await, cluster_guard))
     }
 
-    async fn lock_serving(&self, mode: Mode, timeout: Duration) -> Result<Option<Guard>> {
+    async fn lock_serving(&self, mode: Mode, timeout: Duration) -> Result<Option<ClusterLockGuard>> {
         let Some(term) = &self.role.term else { return Ok(None) };
         term.lock(Resource::Serving, mode, timeout).await.map(Some)
     }
 
     /// Reports that a site is down, so that its replicas are marked stale.
     pub(crate) fn report_down(&self, site: SiteId) {
-        match self.role.follows().cloned() {
+        match self.role.follower_term().cloned() {
             None => self.queue_down_site(site),
             Some(term) => drop(tokio::spawn(async move {
                 // If this request is lost, the next transaction that finds the site down reports it again.
-                let _ = term.ask_lead::<()>(&Question::SetAside(site)).await;
+                let _ = term.call_coordinator::<()>(&NodeRequest::MarkStale(site)).await;
             })),
         }
     }

@@ -1,10 +1,10 @@
 //! The node's open sites, and the environment that opens them.
 
 use crate::groups::{GroupSite, MemberSites};
-use crate::island::Remains;
+use crate::minority::MinorityState;
 use crate::ownership::Ownership;
 use crate::term::Links;
-use crate::written::Written;
+use crate::write_metrics::WriteMetrics;
 use atoll_macros::dyn_async;
 use atoll_model::{
     Catalog, CatalogCommand, ClusterId, Error, ErrorKind, FragmentId, NewFragmentation, NewTable, NodeId, ReadBalance,
@@ -12,7 +12,7 @@ use atoll_model::{
 };
 use atoll_ports::cluster::{NodeInfo, SiteInfo};
 use atoll_ports::query::SiteQuery;
-use atoll_ports::site::{Capacity, FragmentStatistics, Lost, ParticipantId, Site, SiteTable};
+use atoll_ports::site::{Capacity, FenceTarget, FragmentStatistics, ParticipantId, Site, SiteTable};
 use futures::future::join_all;
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Timeout for an external database to terminate a failed node's transactions. All other nodes wait for this.
-const REFUSAL: Duration = Duration::from_secs(1);
+const FENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The node's dependencies on its host process. Only the implementation of this trait refers to concrete engines.
 pub trait Environment: Send + Sync {
@@ -37,7 +37,7 @@ pub trait Environment: Send + Sync {
     ///
     /// # Errors
     /// `InvalidParameterValue` if the definition refers to something that does not exist.
-    fn examine(&self, _site: &Definition) -> Result<()> {
+    fn validate_site(&self, _site: &Definition) -> Result<()> {
         Ok(())
     }
 
@@ -70,7 +70,7 @@ pub trait Environment: Send + Sync {
 
     /// Returns the state with which to run in minority mode, if the node cannot reach a majority. The node then
     /// coordinates a term of its own and accesses only its local sites.
-    fn island(&self) -> Option<Remains> {
+    fn minority_state(&self) -> Option<MinorityState> {
         None
     }
 }
@@ -82,13 +82,13 @@ pub(crate) struct OpenSite {
     /// The definition with which the site was opened.
     definition: Arc<Definition>,
     pub(crate) scans: Arc<AtomicUsize>,
-    pub(crate) written: Arc<Written>,
+    pub(crate) write_metrics: Arc<WriteMetrics>,
 }
 
 /// Open sites by ID. A site stays open after it is dropped from the catalog, because older transactions may still read
 /// it. Bounded by the number of sites ever created.
 pub(crate) struct Sites {
-    around: Box<dyn Environment>,
+    environment: Box<dyn Environment>,
     /// This node's incarnation number, once it is known.
     run: AtomicU32,
     open: RwLock<HashMap<SiteId, OpenSite>>,
@@ -100,9 +100,9 @@ pub(crate) struct Sites {
 }
 
 impl Sites {
-    pub(crate) fn new(around: Box<dyn Environment>) -> Self {
+    pub(crate) fn new(environment: Box<dyn Environment>) -> Self {
         Sites {
-            around,
+            environment,
             run: AtomicU32::new(0),
             open: RwLock::default(),
             groups: RwLock::default(),
@@ -112,13 +112,15 @@ impl Sites {
     }
 
     /// Sets the incarnation number that is sent with all requests to sites on other nodes.
-    pub(crate) fn begin(&self, run: u32) {
+    pub(crate) fn set_incarnation(&self, run: u32) {
         self.run.store(run, Ordering::Relaxed);
     }
 
     /// Opens a site with its own connections. A replica group that this node drives has only one shared instance.
-    pub(crate) fn open_by(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
-        let leads = || self.links().is_none_or(|links| links.lead() == links.me()) && self.island().is_none();
+    pub(crate) fn open_dedicated(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
+        let leads = || {
+            self.links().is_none_or(|links| links.coordinator_node() == links.me()) && self.minority_state().is_none()
+        };
         if definition.engine == SiteEngine::Quorum && leads() {
             return Ok(self.groups.write().entry(definition.id).or_insert_with(|| GroupSite::new(definition)).clone());
         }
@@ -126,18 +128,18 @@ impl Sites {
     }
 
     fn open_unguarded(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
-        self.around.open(definition, self.run.load(Ordering::Relaxed))
+        self.environment.open(definition, self.run.load(Ordering::Relaxed))
     }
 
     /// Calls [`Ownership::start`] if the environment has a data directory.
     pub(crate) async fn start_ownership(&self, cluster: ClusterId, home: &Arc<dyn Site>) -> Result<bool> {
-        let Some(directory) = self.around.directory_id() else { return Ok(false) };
+        let Some(directory) = self.environment.directory_id() else { return Ok(false) };
         self.ownership.start(directory, cluster, home.clone(), self.links(), self.nodes().len()).await
     }
 
     /// Returns the site that stores the node's metadata: the environment's if it provides one, and otherwise `first`.
     pub(crate) fn home(&self, first: &Definition) -> Result<Arc<dyn Site>> {
-        self.around.home().map_or_else(|| self.ensure(first), Ok)
+        self.environment.home().map_or_else(|| self.ensure(first), Ok)
     }
 
     /// Returns the replica groups that this node drives, has driven, or is about to drive.
@@ -151,20 +153,20 @@ impl Sites {
     }
 
     pub(crate) fn links(&self) -> Option<Arc<dyn Links>> {
-        self.around.links()
+        self.environment.links()
     }
 
-    pub(crate) fn island(&self) -> Option<Remains> {
-        self.around.island()
+    pub(crate) fn minority_state(&self) -> Option<MinorityState> {
+        self.environment.minority_state()
     }
 
     /// Makes the external databases reject further work from ended incarnations.
-    pub(crate) async fn refuse(&self, lost: Lost) {
+    pub(crate) async fn fence_databases(&self, lost: FenceTarget) {
         let open: Vec<OpenSite> = self.open.read().values().cloned().collect();
         let databases =
             open.into_iter().filter(|open| matches!(open.definition.engine, SiteEngine::Postgres | SiteEngine::Mysql));
         join_all(databases.map(async |OpenSite { site, definition, .. }| {
-            if let Err(error) = refuse_at(&*site, lost).await {
+            if let Err(error) = fence_site(&*site, lost).await {
                 let site = &definition.name;
                 tracing::warn!(site, %error, "could not fence a failed node on a site; it may still commit its open transactions there");
             }
@@ -174,11 +176,12 @@ impl Sites {
 
     /// Notifies all nodes that have sites, except `failed_node`, of the ended incarnations. Not all of them are members
     /// of the term. An unreachable node is notified before this node uses it again.
-    pub(crate) async fn tell(&self, lost: Lost, gone: NodeId) {
-        let place = |open: &OpenSite| Some((open.definition.node().filter(|node| *node != gone)?, open.site.clone()));
+    pub(crate) async fn fence_nodes(&self, lost: FenceTarget, failed_node: NodeId) {
+        let place =
+            |open: &OpenSite| Some((open.definition.node().filter(|node| *node != failed_node)?, open.site.clone()));
         let others: BTreeMap<NodeId, Arc<dyn Site>> = self.open.read().values().filter_map(place).collect();
         join_all(others.into_iter().map(async |(node, site)| {
-            if let Err(error) = refuse_at(&*site, lost).await {
+            if let Err(error) = fence_site(&*site, lost).await {
                 tracing::debug!(%node, %error, "could not notify a node of another node's failure");
             }
         }))
@@ -187,7 +190,7 @@ impl Sites {
 
     /// Returns the nodes of the cluster.
     pub(crate) fn nodes(&self) -> Vec<NodeInfo> {
-        self.around.nodes()
+        self.environment.nodes()
     }
 
     /// Fills in the placement that a command leaves unspecified. In a cluster, a new embedded site is placed on the
@@ -195,19 +198,19 @@ impl Sites {
     ///
     /// # Errors
     /// `UndefinedObject` if the named node does not exist.
-    pub(crate) fn settled(&self, mut command: CatalogCommand, catalog: &Catalog) -> Result<CatalogCommand> {
+    pub(crate) fn resolve_placement(&self, mut command: CatalogCommand, catalog: &Catalog) -> Result<CatalogCommand> {
         if let CatalogCommand::CreateTable(table)
         | CatalogCommand::CreateTopic { table, .. }
         | CatalogCommand::CreateMaterialized { table, .. } = &mut command
         {
-            self.keep_away_from_lost_nodes(table, catalog);
+            self.avoid_unavailable_nodes(table, catalog);
         }
         let CatalogCommand::CreateSite { engine: SiteEngine::Embedded, options, .. } = &mut command else {
             return Ok(command);
         };
         let nodes = self.nodes();
         if let Some(named) = options.get(Definition::NODE) {
-            if nodes.iter().any(|known| known.node.to_string() == *named) {
+            if nodes.iter().any(|groups| groups.node.to_string() == *named) {
                 return Ok(command);
             }
             let error = Error::new(ErrorKind::UndefinedObject, format!("node {named} does not exist"));
@@ -226,7 +229,7 @@ impl Sites {
     }
 
     /// Restricts a table without explicit sites to the reachable sites, if some are down and enough remain.
-    fn keep_away_from_lost_nodes(&self, table: &mut NewTable, catalog: &Catalog) {
+    fn avoid_unavailable_nodes(&self, table: &mut NewTable, catalog: &Catalog) {
         let has_fragments = match table.fragmentation {
             NewFragmentation::Default => true,
             NewFragmentation::Hash(_) => table.fragments.is_some(),
@@ -247,13 +250,13 @@ impl Sites {
                 || self.get(site.id).is_ok_and(|open| open.site.is_down())
         };
         let embedded = catalog.sites.values().filter(|site| site.engine == SiteEngine::Embedded);
-        let (lost, there): (Vec<_>, Vec<_>) = embedded.partition(|site| is_lost(site));
-        let mut there: Vec<SiteId> = there.into_iter().map(|site| site.id).collect();
+        let (lost, available): (Vec<_>, Vec<_>) = embedded.partition(|site| is_lost(site));
+        let mut available: Vec<SiteId> = available.into_iter().map(|site| site.id).collect();
         if table.replicas > 1 || table.replication == Replication::Quorum {
-            there = catalog.one_site_per_node(there);
+            available = catalog.one_site_per_node(available);
         }
-        if !lost.is_empty() && !there.is_empty() && there.len() >= table.replicas as usize {
-            table.sites = there.into_iter().map(|site| catalog.site_name(site)).collect();
+        if !lost.is_empty() && !available.is_empty() && available.len() >= table.replicas as usize {
+            table.sites = available.into_iter().map(|site| catalog.site_name(site)).collect();
         }
     }
 
@@ -267,31 +270,31 @@ impl Sites {
 
     fn replace(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
         self.ownership.register(definition, || self.open_unguarded(definition))?;
-        let site = self.open_by(definition)?;
+        let site = self.open_dedicated(definition)?;
         let definition = Arc::new(definition.clone());
-        let written = Arc::new(Written::at(&definition.name));
-        let open = OpenSite { site: site.clone(), definition, scans: Arc::default(), written };
+        let write_metrics = Arc::new(WriteMetrics::for_site(&definition.name));
+        let open = OpenSite { site: site.clone(), definition, scans: Arc::default(), write_metrics };
         self.open.write().insert(open.definition.id, open);
         Ok(site)
     }
 
     /// Reopens a site if its options have changed. Existing users keep the old instance.
-    pub(crate) fn follow(&self, definition: &Definition) -> Result<()> {
+    pub(crate) fn reopen_if_altered(&self, definition: &Definition) -> Result<()> {
         let altered = |open: &OpenSite| open.definition.options != definition.options;
         let altered = self.open.read().get(&definition.id).is_some_and(altered);
         if altered { self.replace(definition).map(|_| ()) } else { Ok(()) }
     }
 
     /// Opens a private instance of a site from an uncommitted definition.
-    pub(crate) fn trial(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
-        self.around.examine(definition)?;
-        self.open_by(definition)
+    pub(crate) fn open_uncommitted(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
+        self.environment.validate_site(definition)?;
+        self.open_dedicated(definition)
     }
 
     /// Validates and opens a site that a command creates.
     pub(crate) fn create(&self, definition: &Definition) -> Result<()> {
         if !self.open.read().contains_key(&definition.id) {
-            self.around.examine(definition)?;
+            self.environment.validate_site(definition)?;
         }
         self.ensure(definition).map(|_| ())
     }
@@ -318,15 +321,15 @@ impl Sites {
 
     /// Returns a participant's name: that of its site, or of its node, which may have several sites.
     pub(crate) fn name_of(&self, participant: ParticipantId) -> Option<String> {
-        self.called(participant, |site| site.to_owned())
+        self.format_name(participant, |site| site.to_owned())
     }
 
     /// Like [`Sites::name_of`], but formatted for use in a sentence.
     pub(crate) fn describe(&self, participant: ParticipantId) -> Option<String> {
-        self.called(participant, |site| format!("site \"{site}\""))
+        self.format_name(participant, |site| format!("site \"{site}\""))
     }
 
-    fn called(&self, participant: ParticipantId, by_site: impl Fn(&str) -> String) -> Option<String> {
+    fn format_name(&self, participant: ParticipantId, by_site: impl Fn(&str) -> String) -> Option<String> {
         let open = self.open.read();
         let site = open.values().find(|s| s.site.participant() == participant)?;
         Some(site.definition.node().map_or_else(|| by_site(&site.definition.name), |node| format!("node {node}")))
@@ -337,14 +340,14 @@ impl Sites {
     }
 
     /// Chooses one of `replicas` according to the table's read balancing policy.
-    pub(crate) fn balanced(&self, table: &Table, copies: &[SiteId]) -> Option<SiteId> {
+    pub(crate) fn balance_read(&self, table: &Table, replicas: &[SiteId]) -> Option<SiteId> {
         match table.read_balance {
             ReadBalance::RoundRobin => {
                 let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-                copies.get(turn % copies.len().max(1)).copied()
+                replicas.get(turn % replicas.len().max(1)).copied()
             }
-            ReadBalance::LeastLoaded => self.least_loaded(copies),
-            ReadBalance::Nearest => self.nearest(copies),
+            ReadBalance::LeastLoaded => self.least_loaded(replicas),
+            ReadBalance::Nearest => self.nearest(replicas),
         }
     }
 
@@ -365,7 +368,7 @@ impl Sites {
     }
 
     /// Returns the participants that are nodes which have been removed from the cluster.
-    pub(crate) fn removed(&self) -> BTreeSet<ParticipantId> {
+    pub(crate) fn removed_participants(&self) -> BTreeSet<ParticipantId> {
         let members = self.nodes();
         let is_removed = |open: &&OpenSite| {
             let node = open.definition.node().filter(|_| !members.is_empty());
@@ -385,8 +388,8 @@ impl Sites {
     /// Returns the candidate with the lowest round-trip time. Sites with an unknown time come last.
     pub(crate) fn nearest(&self, candidates: &[SiteId]) -> Option<SiteId> {
         let open = self.open.read();
-        let far = |id: &&SiteId| open.get(id).and_then(|s| s.site.round_trip()).unwrap_or(Duration::MAX);
-        candidates.iter().min_by_key(far).copied()
+        let latency = |id: &&SiteId| open.get(id).and_then(|s| s.site.round_trip()).unwrap_or(Duration::MAX);
+        candidates.iter().min_by_key(latency).copied()
     }
 
     /// Returns the first candidate with the fewest scans in progress.
@@ -397,14 +400,14 @@ impl Sites {
     }
 }
 
-async fn refuse_at(site: &dyn Site, lost: Lost) -> Result<()> {
-    let late = |_| Err(Error::new(ErrorKind::SiteUnavailable, "the site did not respond"));
-    tokio::time::timeout(REFUSAL, site.refuse(lost)).await.unwrap_or_else(late)
+async fn fence_site(site: &dyn Site, lost: FenceTarget) -> Result<()> {
+    let timed_out = |_| Err(Error::new(ErrorKind::SiteUnavailable, "the site did not respond"));
+    tokio::time::timeout(FENCE_TIMEOUT, site.fence_incarnations(lost)).await.unwrap_or_else(timed_out)
 }
 
 impl MemberSites for Sites {
     fn open_member(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
-        self.open_by(definition)
+        self.open_dedicated(definition)
     }
 
     fn capacity(&self, site: SiteId) -> Option<Capacity> {
@@ -424,8 +427,8 @@ impl SiteInfo for Sites {
         self.get(site).is_ok_and(|open| open.site.is_down())
     }
 
-    fn answers_queries(&self, site: SiteId) -> bool {
-        self.get(site).is_ok_and(|open| open.site.answers_queries())
+    fn supports_query_pushdown(&self, site: SiteId) -> bool {
+        self.get(site).is_ok_and(|open| open.site.supports_query_pushdown())
     }
 
     fn statement(&self, site: SiteId, query: &SiteQuery) -> Result<String> {

@@ -3,10 +3,10 @@
 //! Invariant: identifiers derived from an incarnation number (transaction names and hidden keys) are allocated only
 //! after that number is durable.
 
-use crate::coordinator::{self, History, Past};
-use crate::home::draw_run;
-use crate::island::Remains;
+use crate::coordinator::{self, History, RecoveredState};
+use crate::home::allocate_incarnation;
 use crate::membership;
+use crate::minority::MinorityState;
 use crate::persist::{self, Purge};
 use crate::term::Term;
 use atoll_model::{Catalog, ClusterId, NodeId, Result};
@@ -14,23 +14,24 @@ use atoll_ports::site::{BranchOptions, Site};
 use atoll_protocol::Incarnation;
 
 /// Number of low bits of a hidden key that one incarnation can use. The higher bits hold the incarnation number.
-const ROW_IDS_PER_START: u32 = 40;
+const ROW_ID_BITS: u32 = 40;
 
-pub(crate) struct Start {
-    pub(crate) past: Past,
+pub(crate) struct StartupState {
+    pub(crate) recovered: RecoveredState,
     pub(crate) catalog: Catalog,
     pub(crate) purges: Vec<Purge>,
     /// The next hidden key.
     pub(crate) row_ids: i64,
 }
 
-impl Start {
+impl StartupState {
     /// Returns the startup state for minority mode. It reuses the node's last incarnation exclusively, so it continues
     /// that incarnation's row IDs.
-    pub(crate) fn in_minority(state: &Remains) -> Start {
+    pub(crate) fn in_minority(state: &MinorityState) -> StartupState {
         let (cluster, me) = (state.cluster, state.me);
-        let past = Past { cluster, me, decisions: vec![], history: History::default(), settles: false };
-        Start { past, catalog: state.reduced(), purges: vec![], row_ids: state.row_ids }
+        let recovered =
+            RecoveredState { cluster, me, decisions: vec![], history: History::default(), resolves_in_doubt: false };
+        StartupState { recovered, catalog: state.minority_catalog(), purges: vec![], row_ids: state.row_ids }
     }
 
     /// Reads the node's metadata, or initializes it for a new database. `follower_term` is set if another node is the
@@ -40,14 +41,14 @@ impl Start {
     /// - `DataCorrupted` or `NotSupported` if the catalog cannot be read.
     /// - `NotInPrerequisiteState` if the data directory belongs to a cluster.
     /// - Any error from the site.
-    pub(crate) async fn read(home: &dyn Site, node: NodeId, follows: Option<&Term>) -> Result<Start> {
+    pub(crate) async fn read(home: &dyn Site, node: NodeId, follower_term: Option<&Term>) -> Result<StartupState> {
         let branch = home.begin(BranchOptions::default()).await?;
-        membership::refuse_member(&*branch)?;
+        membership::reject_cluster_member(&*branch)?;
         let stored = persist::catalog(&*branch)?;
         let purges = persist::purges(&*branch)?;
-        let me = match follows {
+        let me = match follower_term {
             Some(term) => term.me(),
-            None => Incarnation { node, run: draw_run(&*branch)? },
+            None => Incarnation { node, run: allocate_incarnation(&*branch)? },
         };
         let catalog = match stored {
             Some(catalog) => catalog,
@@ -67,10 +68,10 @@ impl Start {
         };
         let mut decisions = coordinator::decisions(&*branch)?;
         // Other nodes recover their own transactions.
-        decisions.retain(|decision| follows.is_none() || decision.transaction.coordinator.node == me.node);
+        decisions.retain(|decision| follower_term.is_none() || decision.transaction.coordinator.node == me.node);
         let history = History::read(&*branch)?;
         branch.commit().await?;
-        let past = Past { cluster, me, decisions, history, settles: true };
-        Ok(Start { past, catalog, purges, row_ids: (i64::from(me.run - 1) << ROW_IDS_PER_START) + 1 })
+        let recovered = RecoveredState { cluster, me, decisions, history, resolves_in_doubt: true };
+        Ok(StartupState { recovered, catalog, purges, row_ids: (i64::from(me.run - 1) << ROW_ID_BITS) + 1 })
     }
 }

@@ -12,7 +12,7 @@ use crate::marks::Marks;
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
-use atoll_ports::transport::{Answerer, Service, Transport};
+use atoll_ports::transport::{RpcHandler, Service, Transport};
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -60,7 +60,7 @@ enum State {
 /// Requests the status of the node at `address`.
 pub(crate) async fn status(transport: &dyn Transport, address: &str) -> Result<Status> {
     let request = wire::encode(&Request::Status)?;
-    wire::decode(&transport.ask(address, Service::Bootstrap, request, STATUS_TIMEOUT).await?)
+    wire::decode(&transport.call(address, Service::Bootstrap, request, STATUS_TIMEOUT).await?)
 }
 
 /// Asks the node at `address` to create a cluster. Returns `None` if creation has started. If a cluster already exists,
@@ -71,7 +71,7 @@ pub(crate) async fn status(transport: &dyn Transport, address: &str) -> Result<S
 /// retry.
 pub async fn request_founding(transport: &dyn Transport, address: &str) -> Result<Option<(ClusterId, String)>> {
     let request = wire::encode(&Request::Found)?;
-    wire::decode(&transport.ask(address, Service::Bootstrap, request, FOUND_TIMEOUT).await?)
+    wire::decode(&transport.call(address, Service::Bootstrap, request, FOUND_TIMEOUT).await?)
 }
 
 /// The response of each address in a join list.
@@ -221,8 +221,8 @@ impl Bootstrap {
 }
 
 #[dyn_async]
-impl Answerer for Bootstrap {
-    async fn answer(&self, _: NodeId, request: Bytes) -> Result<Bytes> {
+impl RpcHandler for Bootstrap {
+    async fn handle_call(&self, _: NodeId, request: Bytes) -> Result<Bytes> {
         match wire::decode::<Request>(&request)? {
             Request::Status => wire::encode(&self.own_status()),
             Request::Found => wire::encode(&self.found().await?),
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_id_founds_if_all_nodes_are_blank_and_distinct() {
+    fn lowest_id_is_founder_if_all_nodes_are_blank_and_distinct() {
         let blank = Some(State::Blank);
         assert_eq!(survey(&[(5, blank), (2, blank), (9, blank)]).founder().ok(), Some((NodeId(2), "host1:7433")));
         for other in [(2, None), (2, Some(State::Busy)), (2, Some(State::Joining(ClusterId(7)))), (1, blank)] {

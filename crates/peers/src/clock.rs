@@ -75,7 +75,7 @@ impl Alarm {
     }
 
     /// Spawns the task that ticks the driver until it is dropped.
-    pub(crate) fn set<D: Driver>(driver: &Arc<D>) {
+    pub(crate) fn spawn<D: Driver>(driver: &Arc<D>) {
         let Alarm { clock, changed } = driver.alarm();
         tokio::spawn(run(Arc::downgrade(driver), *clock, changed.clone()));
     }

@@ -53,16 +53,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn later_versions_and_damage_are_refused() -> Result<()> {
+    fn rejects_later_versions_and_malformed_data() -> Result<()> {
         for version in FIRST..=VERSION {
             let bytes = encode_since(version, &("one", 2_u64))?;
             assert_eq!(decode::<(String, u64)>(&bytes)?, ("one".to_owned(), 2));
         }
         let bytes = encode(&("one", 2_u64))?;
-        let refusal = |bytes: &[u8]| decode::<(String, u64)>(bytes).map_err(|error| error.kind());
-        assert_eq!(refusal(&bytes[..3]), Err(ErrorKind::ProtocolViolation));
-        assert_eq!(refusal(&[]), Err(ErrorKind::ProtocolViolation));
-        assert_eq!(refusal(&[VERSION + 1, 0]), Err(ErrorKind::NotSupported));
+        let try_decode = |bytes: &[u8]| decode::<(String, u64)>(bytes).map_err(|error| error.kind());
+        assert_eq!(try_decode(&bytes[..3]), Err(ErrorKind::ProtocolViolation));
+        assert_eq!(try_decode(&[]), Err(ErrorKind::ProtocolViolation));
+        assert_eq!(try_decode(&[VERSION + 1, 0]), Err(ErrorKind::NotSupported));
         Ok(())
     }
 }

@@ -35,7 +35,7 @@ pub struct Record {
 
 /// The result of one fetch.
 #[derive(Debug)]
-pub struct Fetched {
+pub struct FetchedBatch {
     /// A bounded batch of records. Empty if none arrived within a short wait.
     pub records: Vec<Record>,
     /// For each partition, the offset below which all records have been read. Offsets may have gaps.
@@ -74,5 +74,5 @@ pub trait Reader: Send {
     ///
     /// # Errors
     /// Any [`Broker`] error, or `NotInPrerequisiteState` if an offset is outside the broker's readable range.
-    async fn fetch(&mut self) -> Result<Fetched>;
+    async fn fetch(&mut self) -> Result<FetchedBatch>;
 }

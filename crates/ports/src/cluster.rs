@@ -4,7 +4,7 @@ mod services;
 mod transaction;
 
 pub use services::{AdvisoryLocks, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
-pub use transaction::{FragmentRef, TableLock, Transaction, Version};
+pub use transaction::{FragmentRef, FragmentVersion, TableLock, Transaction};
 
 use crate::site::{BranchOptions, Isolation, PreparedBranch};
 use crate::splits::Splitter;
@@ -35,7 +35,7 @@ pub trait Cluster: Send + Sync {
     fn begin(&self, options: BranchOptions) -> Arc<dyn Transaction>;
 
     /// Returns true if this node is the cluster coordinator, which runs the cluster-wide tasks.
-    fn leads(&self) -> bool;
+    fn is_cluster_coordinator(&self) -> bool;
 
     /// Returns the current cluster term, or 0 on a standalone server. Advisory locks are lost when the term ends.
     fn term(&self) -> u64;
@@ -47,7 +47,7 @@ pub trait Cluster: Send + Sync {
     fn data_directory(&self) -> Option<DataDirectory>;
 
     /// Returns true if all replicas of a leaderless fragment are known to have every change that the clock covers.
-    fn is_everywhere(&self, fragment: FragmentId, clock: &Clock) -> bool;
+    fn is_fully_replicated(&self, fragment: FragmentId, clock: &Clock) -> bool;
 
     /// Returns the properties of sites.
     fn sites(&self) -> Arc<dyn SiteInfo>;
@@ -106,7 +106,7 @@ impl NodeInfo {
 
 /// A request to move a fragment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MoveOrder {
+pub struct MoveRequest {
     /// The table's name.
     pub table: String,
     /// The fragment's name.
@@ -121,7 +121,7 @@ pub struct MoveOrder {
 
 /// A request to move fragments between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RebalanceOrder {
+pub struct RebalanceRequest {
     /// The node to drain, or `None` to balance all nodes.
     pub leaving: Option<NodeId>,
     /// True if the drained node is then removed from the cluster.
@@ -177,11 +177,11 @@ pub struct TransactionInfo {
 }
 
 /// A transaction's node (`None` for the local node) and its ID on that node.
-pub type TransactionAt = (Option<NodeId>, u64);
+pub type NodeTransactionId = (Option<NodeId>, u64);
 
 /// A replica that a statement has read or written.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Use {
+pub struct ReplicaAccess {
     /// The replica's fragment.
     pub fragment: FragmentId,
     /// The replica's site.

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 pub const HASH_DIGITS: usize = 15;
 
 /// The scan batch size for sites that do not compute digests themselves.
-const BATCH: usize = 1024;
+const SCAN_BATCH_ROWS: usize = 1024;
 
 /// The digest of a set of rows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -91,7 +91,7 @@ pub fn whole_rows(at: &Replica, range: &KeyRange) -> ScanRequest {
         range: range.clone(),
         reverse: false,
         limit: None,
-        batch_size: BATCH,
+        batch_size: SCAN_BATCH_ROWS,
     }
 }
 
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_kept_apart() {
+    fn canonical_text_is_unambiguous() {
         let text = |t: &str| (SqlType::Text, Value::Text(t.into()));
         assert_eq!(canonical(&[text("a"), text("bc")]), "1:a2:bc");
         assert_eq!(canonical(&[text("ab"), text("c")]), "2:ab1:c");

@@ -5,7 +5,9 @@
 
 use crate::site::Replica;
 use atoll_macros::dyn_async;
-use atoll_model::leaderless::{Asked, Clock, Forget, Head, Loss, Piece, RequestRecord, Standing};
+use atoll_model::leaderless::{
+    Clock, DiscardedWrite, GcBounds, ReplicaProgress, RequestRecord, TransferChunk, TransferHeader, TransferRequest,
+};
 use atoll_model::{FragmentId, RelationId, Result, SiteId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
@@ -13,10 +15,10 @@ use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The chunks of a transfer, read lazily.
-pub type Pieces = Box<dyn Iterator<Item = Result<Piece>> + Send>;
+pub type TransferChunks = Box<dyn Iterator<Item = Result<TransferChunk>> + Send>;
 
 /// Lost updates, each with the time at which it was detected.
-pub type Losses = Box<dyn Iterator<Item = Result<(Loss, u64)>> + Send>;
+pub type LostUpdateIter = Box<dyn Iterator<Item = Result<(DiscardedWrite, u64)>> + Send>;
 
 /// The replicas of leaderless tables on this process's sites. Calls that modify the same replica must not overlap.
 /// Every method can fail with the store's errors: `DataCorrupted`, `Io` or `DiskFull`.
@@ -27,24 +29,30 @@ pub trait LeaderlessStore: Send + Sync {
     fn unchanged_since(&self, at: &Replica) -> Result<u64>;
 
     /// Returns a replica's progress and the timestamp at which it was read.
-    fn standing(&self, at: &Replica) -> Result<(Standing, u64)>;
+    fn progress(&self, at: &Replica) -> Result<(ReplicaProgress, u64)>;
 
     /// Returns true if the given clock covers a commit that originated on this replica but that the replica has lost.
-    fn has_lost(&self, at: &Replica, theirs: &Clock) -> Result<bool>;
+    fn has_lost(&self, at: &Replica, peer_clock: &Clock) -> Result<bool>;
 
     /// Starts a transfer from a replica. Returns `None` if the requester needs data that has been purged here and must
     /// be rebuilt from scratch.
-    fn send(&self, at: &Replica, asked: &Asked) -> Result<Option<(Head, Pieces)>>;
+    fn send(&self, at: &Replica, request: &TransferRequest) -> Result<Option<(TransferHeader, TransferChunks)>>;
 
     /// Durably applies the next chunk of a transfer. Can also fail with `SerializationFailure` or `LockTimeout`, after
     /// which the caller must request a new transfer.
-    async fn merge(&self, at: &Replica, asked: &Asked, head: &Head, piece: Piece) -> Result<()>;
+    async fn merge(
+        &self,
+        at: &Replica,
+        request: &TransferRequest,
+        header: &TransferHeader,
+        chunk: TransferChunk,
+    ) -> Result<()>;
 
     /// Purges log entries and tombstones. Returns false if some tombstones remain for a later call.
-    async fn forget(&self, at: &Replica, forget: &Forget) -> Result<bool>;
+    async fn collect_garbage(&self, at: &Replica, bounds: &GcBounds) -> Result<bool>;
 
     /// Marks a replica as void.
-    async fn void(&self, at: &Replica) -> Result<()>;
+    async fn mark_void(&self, at: &Replica) -> Result<()>;
 
     /// Marks a replica as void and empties it, for a backfill from a replica with the clock `source`. Writes that only
     /// this replica had become lost updates.
@@ -58,13 +66,13 @@ pub trait LeaderlessStore: Send + Sync {
     async fn register_base_rows(&self, at: &Replica) -> Result<bool>;
 
     /// Returns true if a stale replica has local writes that it can preserve by catching up from `source`.
-    fn can_resume(&self, at: &Replica, source: &Standing) -> Result<bool>;
+    fn can_resume(&self, at: &Replica, source: &ReplicaProgress) -> Result<bool>;
 
     /// Marks a stale replica as valid after it has caught up in this way.
-    async fn trust(&self, at: &Replica) -> Result<()>;
+    async fn mark_valid(&self, at: &Replica) -> Result<()>;
 
     /// Starts a transfer of all rows of a replica, even if it is void.
-    fn send_stale(&self, at: &Replica) -> Result<(Head, Pieces)>;
+    fn send_stale(&self, at: &Replica) -> Result<(TransferHeader, TransferChunks)>;
 
     /// Declares a void replica complete with the rows that it has.
     async fn accept_loss(&self, at: &Replica) -> Result<()>;
@@ -80,7 +88,7 @@ pub trait LeaderlessStore: Send + Sync {
     fn tombstones(&self, at: &Replica) -> Result<u64>;
 
     /// Returns the lost updates that the replica's site has recorded for its table.
-    fn losses(&self, at: &Replica) -> Result<Losses>;
+    fn losses(&self, at: &Replica) -> Result<LostUpdateIter>;
 
     /// Deletes a site's expired request and lost-update records, and all such records of tables not in `tables`.
     /// `shared` holds, for each replica on the site, the time up to which all other replicas have its data.
@@ -89,14 +97,14 @@ pub trait LeaderlessStore: Send + Sync {
 
 /// The number of acknowledgements that a write had when it completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Achieved {
+pub struct AckCount {
     /// Acknowledgements from the fragment's replicas.
     pub natural: u32,
     /// Acknowledgements from stand-ins.
     pub hinted: u32,
 }
 
-impl fmt::Display for Achieved {
+impl fmt::Display for AckCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "natural={} hinted={}", self.natural, self.hinted)
     }
@@ -104,7 +112,7 @@ impl fmt::Display for Achieved {
 
 /// The state of one fragment that a session has observed.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct ObservedState {
     /// An upper bound on the changes that the session has observed.
     pub clock: Clock,
     /// A replica that is known to have all of those changes.
@@ -114,32 +122,32 @@ pub struct Seen {
 /// The changes to leaderless tables that a session has read or written. Its transactions update the clock and only use
 /// replicas that cover it.
 #[derive(Debug, Default)]
-pub struct SessionClock(Mutex<Known>);
+pub struct SessionClock(Mutex<SessionClockState>);
 
 #[derive(Debug, Default)]
-struct Known {
-    seen: BTreeMap<FragmentId, Seen>,
-    achieved: Option<Achieved>,
+struct SessionClockState {
+    seen: BTreeMap<FragmentId, ObservedState>,
+    achieved: Option<AckCount>,
 }
 
 impl SessionClock {
     /// The maximum number of fragments in a serialized clock.
-    const MOST: usize = 1 << 16;
+    const MAX_FRAGMENTS: usize = 1 << 16;
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn lock_state(&self) -> MutexGuard<'_, SessionClockState> {
         // No critical section leaves the state inconsistent, so poisoning can be ignored.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the state of a fragment that the session has observed.
-    pub fn of(&self, fragment: FragmentId) -> Seen {
-        self.known().seen.get(&fragment).cloned().unwrap_or_default()
+    pub fn observed(&self, fragment: FragmentId) -> ObservedState {
+        self.lock_state().seen.get(&fragment).cloned().unwrap_or_default()
     }
 
     /// Records that the session has observed `clock`. `at` is a replica that covers it, if known.
-    pub fn saw(&self, fragment: FragmentId, clock: &Clock, at: Option<SiteId>) {
-        let mut known = self.known();
-        let seen = known.seen.entry(fragment).or_default();
+    pub fn observe(&self, fragment: FragmentId, clock: &Clock, at: Option<SiteId>) {
+        let mut state = self.lock_state();
+        let seen = state.seen.entry(fragment).or_default();
         if at.is_some() && clock.covers(&seen.clock) {
             seen.at = at;
         } else if !seen.clock.covers(clock) {
@@ -150,32 +158,32 @@ impl SessionClock {
 
     /// Clears all observations.
     pub fn reset(&self) {
-        self.known().seen.clear();
+        self.lock_state().seen.clear();
     }
 
     /// Removes the entries that all replicas already cover.
     pub fn prune(&self, is_everywhere: impl Fn(FragmentId, &Clock) -> bool) {
-        self.known().seen.retain(|fragment, seen| !is_everywhere(*fragment, &seen.clock));
+        self.lock_state().seen.retain(|fragment, seen| !is_everywhere(*fragment, &seen.clock));
     }
 
     /// Returns the lowest acknowledgement count of any fragment in the session's last writing commit, or `None` if it
     /// wrote to no leaderless table.
-    pub fn achieved(&self) -> Option<Achieved> {
-        self.known().achieved
+    pub fn achieved(&self) -> Option<AckCount> {
+        self.lock_state().achieved
     }
 
     /// Records the acknowledgement count of a writing commit.
-    pub fn wrote(&self, achieved: Option<Achieved>) {
-        self.known().achieved = achieved;
+    pub fn set_ack_count(&self, achieved: Option<AckCount>) {
+        self.lock_state().achieved = achieved;
     }
 
     /// Serializes the clock as `fragment.site.position.site.position-fragment…`, with hexadecimal numbers.
     pub fn text(&self) -> String {
-        let of = |(fragment, seen): (&FragmentId, &Seen)| {
+        let of = |(fragment, seen): (&FragmentId, &ObservedState)| {
             let positions = seen.clock.iter().map(|(site, position)| format!(".{:x}.{position:x}", site.0));
             positions.fold(format!("{:x}", fragment.0), |text, position| text + &position)
         };
-        self.known().seen.iter().map(of).collect::<Vec<_>>().join("-")
+        self.lock_state().seen.iter().map(of).collect::<Vec<_>>().join("-")
     }
 
     /// Parses the output of [`SessionClock::text`]. Returns `None` if it is malformed.
@@ -188,26 +196,26 @@ impl SessionClock {
             Some((FragmentId((*fragment).try_into().ok()?), clock.collect::<Option<_>>()?))
         };
         let parts = text.split('-').filter(|_| !text.is_empty());
-        parts.map(of).collect::<Option<Vec<_>>>().filter(|all| all.len() <= Self::MOST)
+        parts.map(of).collect::<Option<Vec<_>>>().filter(|all| all.len() <= Self::MAX_FRAGMENTS)
     }
 }
 
 /// The status of a replica or stand-in, for system views.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct CopyInfo {
+pub struct LeaderlessReplicaInfo {
     /// The replica's fragment.
     pub fragment: FragmentId,
     /// The replica's site.
     pub site: SiteId,
     /// The replica's current or last reported progress.
-    pub standing: Standing,
+    pub standing: ReplicaProgress,
     /// The replica's counters, or `None` if its node does not respond.
-    pub counts: Option<CopyCounts>,
+    pub counts: Option<ReplicaCounters>,
 }
 
 /// Counters that only the replica's own node tracks.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct CopyCounts {
+pub struct ReplicaCounters {
     /// The number of tombstones that have not been purged.
     pub tombstones: u64,
     /// The number of rows received in transfers since the node started.
@@ -220,7 +228,7 @@ pub struct CopyCounts {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LostUpdate {
     /// The discarded write.
-    pub loss: Loss,
+    pub loss: DiscardedWrite,
     /// The time at which it was detected, in microseconds since the Unix epoch.
     pub noticed: u64,
 }

@@ -250,11 +250,11 @@ impl SiteExpr {
 
     /// Returns true if the expression contains a window function.
     pub fn has_window(&self) -> bool {
-        matches!(self, SiteExpr::Window { .. }) || self.parts().into_iter().any(SiteExpr::has_window)
+        matches!(self, SiteExpr::Window { .. }) || self.children().into_iter().any(SiteExpr::has_window)
     }
 
     /// Returns the direct subexpressions.
-    pub fn parts(&self) -> Vec<&SiteExpr> {
+    pub fn children(&self) -> Vec<&SiteExpr> {
         match self {
             SiteExpr::Column { .. } | SiteExpr::Value(..) => vec![],
             SiteExpr::Compare(_, a, b) | SiteExpr::Like(a, b) | SiteExpr::Arithmetic(_, a, b, _) => vec![a, b],

@@ -88,7 +88,7 @@ impl Verifier {
     /// authentication. Deliberately takes milliseconds.
     pub fn accepts(&self, password: &str) -> bool {
         let derived = Verifier::derive(password, &self.salt, self.iterations);
-        same(&derived.stored_key, &self.stored_key)
+        constant_time_eq(&derived.stored_key, &self.stored_key)
     }
 }
 
@@ -108,7 +108,7 @@ pub fn hash(data: &[u8]) -> [u8; KEY_LEN] {
 }
 
 /// Compares two secrets in constant time.
-pub fn same(a: &[u8; KEY_LEN], b: &[u8; KEY_LEN]) -> bool {
+pub fn constant_time_eq(a: &[u8; KEY_LEN], b: &[u8; KEY_LEN]) -> bool {
     a.iter().zip(b).fold(0u8, |difference, (x, y)| std::hint::black_box(difference | (x ^ y))) == 0
 }
 
@@ -145,7 +145,7 @@ mod tests {
     const FROM_POSTGRES: &str = "SCRAM-SHA-256$4096:HdZLMI5j6UfbZp0jr0Sq0w==$+JY4siFQSWeYRIrX1edSVANS4ASs4sMPCWdOuhv1J70=:dlvO/dkWtLYLHa+p9YooTBS1NTLtpVPkX5UP2MP+2hQ=";
 
     #[test]
-    fn reads_and_writes_what_postgres_stores() {
+    fn round_trips_postgres_verifier() {
         let verifier = Verifier::parse(FROM_POSTGRES).expect("the verifier should parse");
         assert_eq!(verifier.to_string(), FROM_POSTGRES);
         assert!(verifier.accepts("secret"));
@@ -153,14 +153,14 @@ mod tests {
     }
 
     #[test]
-    fn fresh_verifiers_differ_and_accept() {
+    fn new_verifiers_use_distinct_salts() {
         let (a, b) = (verifier("pw").expect("random"), verifier("pw").expect("random"));
         assert_ne!(a, b);
         assert!(Verifier::parse(&a).expect("the verifier should parse").accepts("pw"));
     }
 
     #[test]
-    fn refuses_what_is_no_verifier() {
+    fn rejects_malformed_verifiers() {
         for bad in [
             "",
             "md5abc",

@@ -36,5 +36,5 @@ pub trait CacheServer: Send + Sync {
     async fn get(&self, key: u64) -> Option<Vec<u8>>;
 
     /// Stores `bytes` under `key` for at most `ttl`.
-    async fn put(&self, key: u64, bytes: Vec<u8>, lives: Duration);
+    async fn put(&self, key: u64, bytes: Vec<u8>, ttl: Duration);
 }

@@ -3,9 +3,9 @@
 //!
 //! Transactions follow PostgreSQL's rules. Without an explicit `BEGIN`, the statements between two [`Session::sync`]
 //! calls form an implicit transaction, which `sync` commits if none failed and rolls back otherwise. After an error in
-//! an explicit transaction, every statement except `ROLLBACK`, `ROLLBACK TO` and `COMMIT` fails with 25P02.
+//! an explicit transaction, every statement except `ROLLBACK`, `ROLLBACK TO` and `COMMIT_TIMEOUT` fails with 25P02.
 
-use crate::cluster::Use;
+use crate::cluster::ReplicaAccess;
 use crate::objects::ObjectStore;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
@@ -44,13 +44,13 @@ pub trait Database: Send + Sync {
     ///
     /// # Errors
     /// As [`Services::objects`](crate::services::Services::objects).
-    fn objects(&self, _of: Objects<'_>) -> Result<Arc<dyn ObjectStore>> {
+    fn objects(&self, _of: ObjectStoreRef<'_>) -> Result<Arc<dyn ObjectStore>> {
         Err(Error::unsupported("blobs are not supported"))
     }
 
     /// Records a completed endpoint request, for `atoll.endpoints`.
-    fn answered(&self, endpoint: atoll_model::RelationId, took: std::time::Duration, failed: bool) {
-        let _ = (endpoint, took, failed);
+    fn record_endpoint_request(&self, endpoint: atoll_model::RelationId, elapsed: std::time::Duration, failed: bool) {
+        let _ = (endpoint, elapsed, failed);
     }
 
     /// Returns the metrics of the consumers that run on this node.
@@ -78,11 +78,11 @@ pub struct ConsumerMetrics {
 
 /// Selects an object store.
 #[derive(Clone, Copy, Debug)]
-pub enum Objects<'a> {
+pub enum ObjectStoreRef<'a> {
     /// The store of the catalog's object store site, or local files for `None`.
-    At(Option<&'a Site>),
+    Site(Option<&'a Site>),
     /// The store that holds this blob.
-    Of(&'a Blob),
+    Blob(&'a Blob),
 }
 
 /// The user and settings of a new connection.
@@ -137,19 +137,19 @@ pub trait Session: Send {
 
     /// Returns the cached result of [`Session::prepare`], if there is one and preparing would have nothing else to
     /// report.
-    fn recall(&self, _statement: &Parsed, _param_types: &[Option<SqlType>]) -> Option<Arc<Prepared>> {
+    fn cached_prepared(&self, _statement: &Parsed, _param_types: &[Option<SqlType>]) -> Option<Arc<Prepared>> {
         None
     }
 
     /// Returns true if [`Session::prepare`] needs neither planning nor waiting. Otherwise the caller should run it
     /// where it does not block other connections.
-    fn prepares_at_once(&self, _statement: &Parsed) -> bool {
+    fn can_prepare_inline(&self, _statement: &Parsed) -> bool {
         false
     }
 
-    /// Like [`Session::prepares_at_once`], for [`Session::execute`]. Returns true if execution may wait but uses only
+    /// Like [`Session::can_prepare_inline`], for [`Session::execute`]. Returns true if execution may wait but uses only
     /// microseconds of CPU time and spawns no longer-running tasks.
-    fn runs_at_once(&self, _prepared: &Prepared) -> bool {
+    fn can_execute_inline(&self, _prepared: &Prepared) -> bool {
         false
     }
 
@@ -175,11 +175,11 @@ pub trait Session: Send {
     async fn sync(&mut self, failed: bool) -> Result<()>;
 
     /// Returns true if a request with this SQL text writes, so that an idempotency key requires
-    /// [`Session::write_answer`].
+    /// [`Session::store_response`].
     ///
     /// # Errors
     /// `Syntax`, or `NotSupported` if its writes would not commit atomically with the stored response.
-    fn needs_stored_answer(&self, _sql: &str) -> Result<bool> {
+    fn needs_stored_response(&self, _sql: &str) -> Result<bool> {
         Ok(true)
     }
 
@@ -188,7 +188,7 @@ pub trait Session: Send {
     ///
     /// # Errors
     /// Any locking error.
-    async fn find_answer(&mut self, key: &RequestKey) -> Result<Option<KeptAnswer>> {
+    async fn find_stored_response(&mut self, key: &RequestKey) -> Result<Option<StoredResponse>> {
         Err(Error::unsupported(format!("storing responses for {} is not supported", key.endpoint)))
     }
 
@@ -196,7 +196,7 @@ pub trait Session: Send {
     ///
     /// # Errors
     /// Any write error.
-    async fn write_answer(&mut self, key: &RequestKey, _answer: KeptAnswer) -> Result<()> {
+    async fn store_response(&mut self, key: &RequestKey, _response: StoredResponse) -> Result<()> {
         Err(Error::unsupported(format!("storing responses for {} is not supported", key.endpoint)))
     }
 
@@ -275,7 +275,7 @@ pub trait Session: Send {
 #[derive(Clone, Debug, Default)]
 pub struct Usage {
     /// The replicas that it read or wrote.
-    pub copies: Vec<Use>,
+    pub replicas: Vec<ReplicaAccess>,
     /// True if it was allowed to read from followers of replica groups.
     pub reads_followers: bool,
 }
@@ -293,11 +293,11 @@ pub struct RequestKey {
 
 /// The stored response to an idempotent request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeptAnswer {
+pub struct StoredResponse {
     /// A digest of the request.
     pub request: String,
     /// The serialized response.
-    pub answer: String,
+    pub response: String,
 }
 
 /// A message that is not an error.

@@ -27,7 +27,7 @@ mod branch;
 
 pub use atoll_model::ParticipantId;
 pub use branch::{
-    Belonging, Branch, Drift, KeyRange, LockMode, LockWait, LockedRow, Meta, Misplaced, RowChange, ScanRequest,
+    Branch, Drift, KeyRange, LockMode, LockWait, LockedRow, Meta, Misplaced, PlacementCheck, RowChange, ScanRequest,
 };
 
 use crate::query::SiteQuery;
@@ -58,8 +58,8 @@ impl PreparedName {
     pub fn new(name: impl Into<String>) -> Result<Self> {
         let name = name.into();
         let fits = |b: u8| b.is_ascii_alphanumeric() || b"_.:-".contains(&b);
-        let sound = name.starts_with(Self::PREFIX) && name.len() <= Self::MAX_LENGTH && name.bytes().all(fits);
-        if sound {
+        let is_valid = name.starts_with(Self::PREFIX) && name.len() <= Self::MAX_LENGTH && name.bytes().all(fits);
+        if is_valid {
             Ok(PreparedName(name))
         } else {
             Err(Error::internal(format!("invalid prepared transaction name: {name:?}")))
@@ -98,7 +98,7 @@ pub struct Capacity {
     /// The maximum number of open branches.
     pub branches: usize,
     /// How long a new branch waits for a free slot.
-    pub patience: Duration,
+    pub wait_timeout: Duration,
 }
 
 /// A site that stores rows.
@@ -155,7 +155,7 @@ pub trait Site: Send + Sync + fmt::Debug {
     async fn purge(&self, fragment: FragmentId) -> Result<()>;
 
     /// Returns true if the site can execute pushed-down queries, which avoids transferring all rows.
-    fn answers_queries(&self) -> bool {
+    fn supports_query_pushdown(&self) -> bool {
         false
     }
 
@@ -169,7 +169,7 @@ pub trait Site: Send + Sync + fmt::Debug {
     }
 
     /// Returns true if the site's branches support [`Branch::update_row`].
-    fn updates_rows(&self) -> bool {
+    fn supports_update_row(&self) -> bool {
         false
     }
 
@@ -213,7 +213,7 @@ pub trait Site: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     /// After any error the outcome is unknown, and the caller must retry.
-    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<Finished>;
+    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome>;
 
     /// Checks that the site can be a member of a replica group. It must be writable, commit durably, and not be the
     /// target of the database's own replication.
@@ -248,7 +248,7 @@ pub trait Site: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     /// `SiteUnavailable`, in which case some of them may still be able to commit.
-    async fn refuse(&self, _lost: Lost) -> Result<()> {
+    async fn fence_incarnations(&self, _target: FenceTarget) -> Result<()> {
         Ok(())
     }
 
@@ -283,9 +283,9 @@ pub enum StoredMark {
 
 /// The node incarnations to fence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Lost {
+pub enum FenceTarget {
     /// One incarnation.
-    Run(u32),
+    Incarnation(u32),
     /// All incarnations except the caller's.
     AllOthers,
 }
@@ -333,7 +333,7 @@ pub struct SiteColumn {
 
 /// The result of [`Site::finish`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Finished {
+pub enum FinishOutcome {
     /// The branch existed and was resolved as requested.
     Now,
     /// No such branch exists. It was already resolved or never prepared.

@@ -4,7 +4,7 @@
 //! resume after a crash.
 
 use atoll_macros::dyn_async;
-use atoll_model::{FragmentId, Reshape, Result, Value};
+use atoll_model::{FragmentId, RepartitionOp, Result, Value};
 
 /// Repartitions tables.
 #[dyn_async]
@@ -14,7 +14,7 @@ pub trait Splitter: Send + Sync {
     ///
     /// # Errors
     /// Any error from [`Catalog::apply`](atoll_model::Catalog::apply), or the error that aborted the repartition.
-    async fn reshape(&self, table: &str, reshape: Reshape) -> Result<()>;
+    async fn reshape(&self, table: &str, reshape: RepartitionOp) -> Result<()>;
 
     /// Splits the currently hot fragments of a table and its co-located tables, or of all tables.
     ///

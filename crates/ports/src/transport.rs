@@ -5,11 +5,11 @@
 //!
 //! * Messages arrive intact and at most once, and those of a stream arrive in order. Corruption ends the stream.
 //! * A node only communicates with nodes of its own cluster that run a compatible version. Others are rejected with a
-//!   [`Failure::Answered`] that gives the reason.
+//!   [`RpcError::Remote`] that gives the reason.
 //! * A handler is never cancelled. It runs to completion even if the caller goes away or is disconnected.
 //! * Every wait is bounded. A call ends at its deadline. A stream ends when either side drops it or the peer is silent
 //!   for longer than the transport's timeout. A slow reader blocks only its own sender.
-//! * The size of a message ([`MAX_MESSAGE`]) and the number of messages in flight on a stream are bounded.
+//! * The size of a message ([`MAX_MESSAGE_BYTES`]) and the number of messages in flight on a stream are bounded.
 
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId};
@@ -22,29 +22,29 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// The maximum size of a message, in bytes.
-pub const MAX_MESSAGE: usize = 64 << 20;
+pub const MAX_MESSAGE_BYTES: usize = 64 << 20;
 
 /// The maximum number of messages buffered at each end of a stream.
-const WAITING: usize = 16;
+const STREAM_BUFFER_MESSAGES: usize = 16;
 
 /// The maximum size of a message that another node relays, including the relay's header.
-pub const MAX_PASSED_ON: usize = MAX_MESSAGE + (4 << 10);
+pub const MAX_RELAYED_BYTES: usize = MAX_MESSAGE_BYTES + (4 << 10);
 
-/// Checks the size of a request or response against [`MAX_MESSAGE`]. Every transport must call this. [`Outgoing::send`]
+/// Checks the size of a request or response against [`MAX_MESSAGE_BYTES`]. Every transport must call this. [`Outgoing::send`]
 /// performs its own check.
 ///
 /// # Errors
 /// `ProgramLimit`.
-pub fn bounded(service: Service, message: &Bytes) -> Result<(), Error> {
-    let most = if service == Service::Detours { MAX_PASSED_ON } else { MAX_MESSAGE };
-    within(most, message)
+pub fn check_message_size(service: Service, message: &Bytes) -> Result<(), Error> {
+    let limit = if service == Service::Detours { MAX_RELAYED_BYTES } else { MAX_MESSAGE_BYTES };
+    check_size_limit(limit, message)
 }
 
-fn within(most: usize, message: &Bytes) -> Result<(), Error> {
-    if message.len() <= most {
+fn check_size_limit(limit: usize, message: &Bytes) -> Result<(), Error> {
+    if message.len() <= limit {
         return Ok(());
     }
-    let message = format!("message of {} bytes to another node exceeds the limit of {most} bytes", message.len());
+    let message = format!("message of {} bytes to another node exceeds the limit of {limit} bytes", message.len());
     Err(Error::new(ErrorKind::ProgramLimit, message))
 }
 
@@ -112,45 +112,46 @@ impl Service {
 
 /// An RPC failure, classified by whether the request may have been executed.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum Failure {
+pub enum RpcError {
     /// The request was not delivered and had no effect.
     #[error("{0}")]
-    Unreached(Error),
+    Unreachable(Error),
     /// The host refused the connection, so the request had no effect and the process is not running.
     #[error("{0}")]
-    Absent(Error),
+    ConnectionRefused(Error),
     /// The request was sent but no response arrived. It may have been executed.
     #[error("{0}")]
-    Lost(Error),
+    NoResponse(Error),
     /// The remote node returned an error.
     #[error("{0}")]
-    Answered(Error),
+    Remote(Error),
 }
 
-impl Failure {
+impl RpcError {
     /// Creates the error for an unreachable node.
-    pub fn unreached(address: &str, why: impl fmt::Display) -> Failure {
-        Failure::Unreached(unavailable(format!("node at {address} cannot be reached: {why}")))
+    pub fn unreachable(address: &str, reason: impl fmt::Display) -> RpcError {
+        RpcError::Unreachable(unavailable(format!("node at {address} cannot be reached: {reason}")))
     }
 
     /// Creates the error for a request that got no response.
-    pub fn lost(address: &str, why: impl fmt::Display) -> Failure {
-        Failure::Lost(unavailable(format!("node at {address} did not respond: {why}")))
+    pub fn no_response(address: &str, reason: impl fmt::Display) -> RpcError {
+        RpcError::NoResponse(unavailable(format!("node at {address} did not respond: {reason}")))
     }
 
-    /// Converts the failure to a client error. If the request was a write, the caller must mark a [`Failure::Lost`] as
+    /// Converts the failure to a client error. If the request was a write, the caller must mark a [`RpcError::NoResponse`] as
     /// indeterminate.
     pub fn error(self) -> Error {
         match self {
-            Failure::Unreached(error) | Failure::Absent(error) | Failure::Lost(error) | Failure::Answered(error) => {
-                error
-            }
+            RpcError::Unreachable(error)
+            | RpcError::ConnectionRefused(error)
+            | RpcError::NoResponse(error)
+            | RpcError::Remote(error) => error,
         }
     }
 }
 
-impl From<Failure> for Error {
-    fn from(failure: Failure) -> Error {
+impl From<RpcError> for Error {
+    fn from(failure: RpcError) -> Error {
         failure.error()
     }
 }
@@ -165,52 +166,53 @@ pub trait Transport: Send + Sync + fmt::Debug {
     /// Sends a request to the node at `address` and waits at most `timeout` for the response.
     ///
     /// # Errors
-    /// Any [`Failure`].
-    async fn ask(&self, address: &str, service: Service, question: Bytes, within: Duration) -> Result<Bytes, Failure>;
+    /// Any [`RpcError`].
+    async fn call(&self, address: &str, service: Service, request: Bytes, timeout: Duration)
+    -> Result<Bytes, RpcError>;
 
     /// Opens a stream to the node at `address`, with `opening` as its first message. Only the first response confirms
     /// that the peer has accepted the stream.
     ///
     /// # Errors
-    /// [`Failure::Unreached`] or [`Failure::Absent`]. Other errors are delivered on the stream.
-    async fn converse(&self, address: &str, service: Service, opening: Bytes) -> Result<Conversation, Failure>;
+    /// [`RpcError::Unreachable`] or [`RpcError::ConnectionRefused`]. Other errors are delivered on the stream.
+    async fn open_stream(&self, address: &str, service: Service, opening: Bytes) -> Result<RpcStream, RpcError>;
 
-    /// Immediately fails all pending calls and streams to `address` with [`Failure::Lost`]. Used when the node is known
+    /// Immediately fails all pending calls and streams to `address` with [`RpcError::NoResponse`]. Used when the node is known
     /// not to respond anymore.
-    fn give_up(&self, address: &str) {
+    fn fail_pending(&self, address: &str) {
         let _ = address;
     }
 }
 
 /// The handler of one [`Service`] on a node.
 #[dyn_async]
-pub trait Answerer: Send + Sync {
+pub trait RpcHandler: Send + Sync {
     /// Handles a request from another node.
     ///
     /// # Errors
     /// Errors are returned to the caller unchanged.
-    async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes, Error>;
+    async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes, Error>;
 
     /// Handles a stream until it ends. Returning closes the stream. An error or a panic also closes it and is delivered
     /// to the peer as the last item.
     ///
     /// # Errors
     /// Errors are delivered to the peer unchanged.
-    async fn converse(&self, from: NodeId, opening: Bytes, conversation: Conversation) -> Result<(), Error> {
-        let _ = (from, opening, conversation);
+    async fn handle_stream(&self, from: NodeId, opening: Bytes, stream: RpcStream) -> Result<(), Error> {
+        let _ = (from, opening, stream);
         Err(Error::unsupported("this service does not support streams"))
     }
 }
 
 /// A node's handlers by service. Requests for other services are rejected.
 #[derive(Clone, Default)]
-pub struct Answerers(BTreeMap<Service, Arc<dyn Answerer>>);
+pub struct RpcHandlers(BTreeMap<Service, Arc<dyn RpcHandler>>);
 
-impl Answerers {
+impl RpcHandlers {
     /// Registers the handler of a service.
     #[must_use]
-    pub fn with(mut self, service: Service, answerer: Arc<dyn Answerer>) -> Self {
-        self.0.insert(service, answerer);
+    pub fn with(mut self, service: Service, handler: Arc<dyn RpcHandler>) -> Self {
+        self.0.insert(service, handler);
         self
     }
 
@@ -218,14 +220,14 @@ impl Answerers {
     ///
     /// # Errors
     /// `NotSupported` if none is registered.
-    pub fn of(&self, service: Service) -> Result<&Arc<dyn Answerer>, Error> {
+    pub fn of(&self, service: Service) -> Result<&Arc<dyn RpcHandler>, Error> {
         self.0
             .get(&service)
             .ok_or_else(|| Error::unsupported(format!("service {} is not supported by this node", service.name())))
     }
 }
 
-impl fmt::Debug for Answerers {
+impl fmt::Debug for RpcHandlers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.0.keys()).finish()
     }
@@ -237,7 +239,7 @@ impl fmt::Debug for Answerers {
 /// On the handler's side, however, end-of-stream is only signaled when the handler returns. After dropping `incoming`,
 /// this end may keep sending, and the peer's messages are discarded or fail on its side.
 #[derive(Debug)]
-pub struct Conversation {
+pub struct RpcStream {
     /// The sending half.
     pub outgoing: Outgoing,
     /// The receiving half.
@@ -252,13 +254,13 @@ pub struct Outgoing(mpsc::Sender<Result<Bytes, Error>>);
 #[derive(Debug)]
 pub struct Incoming(mpsc::Receiver<Result<Bytes, Error>>);
 
-impl Conversation {
+impl RpcStream {
     /// Creates both ends of a new stream. A transport gives one end to the application and forwards the messages of the
     /// other.
-    pub fn pair() -> (Conversation, Conversation) {
-        let (there, from_here) = mpsc::channel(WAITING);
-        let (here, from_there) = mpsc::channel(WAITING);
-        let end = |out, into| Conversation { outgoing: Outgoing(out), incoming: Incoming(into) };
+    pub fn pair() -> (RpcStream, RpcStream) {
+        let (there, from_here) = mpsc::channel(STREAM_BUFFER_MESSAGES);
+        let (here, from_there) = mpsc::channel(STREAM_BUFFER_MESSAGES);
+        let end = |out, into| RpcStream { outgoing: Outgoing(out), incoming: Incoming(into) };
         (end(there, from_there), end(here, from_here))
     }
 }
@@ -270,8 +272,8 @@ impl Outgoing {
     /// `SiteUnavailable` if the stream is closed; the receiving half then yields the cause. `ProgramLimit` if the
     /// message is too large; it is not sent, and the stream stays open.
     pub async fn send(&self, message: Bytes) -> Result<(), Error> {
-        within(MAX_MESSAGE, &message)?;
-        self.0.send(Ok(message)).await.map_err(|_| over())
+        check_size_limit(MAX_MESSAGE_BYTES, &message)?;
+        self.0.send(Ok(message)).await.map_err(|_| stream_closed())
     }
 
     /// Sends the error that terminates the stream.
@@ -279,7 +281,7 @@ impl Outgoing {
     /// # Errors
     /// As `send`.
     pub async fn fail(&self, error: Error) -> Result<(), Error> {
-        self.0.send(Err(error)).await.map_err(|_| over())
+        self.0.send(Err(error)).await.map_err(|_| stream_closed())
     }
 
     /// Waits until the other end is gone. It is not enough that the peer has stopped sending.
@@ -288,7 +290,7 @@ impl Outgoing {
     }
 }
 
-fn over() -> Error {
+fn stream_closed() -> Error {
     unavailable("the stream to another node is closed".to_owned())
 }
 

@@ -1,11 +1,11 @@
 //! The results of VERIFY: differences between replicas and the catalog, and between replicas of one fragment.
 //!
-//! Invariant: every replica is either counted in [`Summary::copies`] or has a finding that explains why it was not
+//! Invariant: every replica is either counted in [`Summary::replicas`] or has a finding that explains why it was not
 //! checked.
 
 /// An event in the output stream of a verification.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Verified {
+pub enum VerifyEvent {
     /// A problem was found.
     Finding(Finding),
     /// A table has been checked completely.
@@ -76,7 +76,7 @@ pub struct Summary {
     /// The number of fragments.
     pub fragments: u64,
     /// The number of replicas checked.
-    pub copies: u64,
+    pub replicas: u64,
     /// The number of rows that were compared with another replica.
     pub compared: u64,
     /// The number of findings.

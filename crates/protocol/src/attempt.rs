@@ -10,13 +10,13 @@ use std::time::Duration;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Attempt {
     failures: u32,
-    next: Next,
+    state: AttemptState,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Next {
+enum AttemptState {
     /// The request is in flight and counts as lost if there is no response by the deadline.
-    Answer { by: Time },
+    InFlight { by: Time },
     /// The request failed and is retried at the given time.
     Retry { at: Time },
 }
@@ -24,26 +24,26 @@ enum Next {
 impl Attempt {
     /// Creates the state of a request that was just sent for the first time.
     pub(crate) fn sent(now: Time, timeout: Duration) -> Self {
-        Attempt { failures: 0, next: Next::Answer { by: now + timeout } }
+        Attempt { failures: 0, state: AttemptState::InFlight { by: now + timeout } }
     }
 
     /// Records that the request in flight will get no response, and schedules a retry.
-    pub(crate) fn lost(&mut self, now: Time, retry: Backoff) {
-        if let Next::Answer { .. } = self.next {
+    pub(crate) fn record_failure(&mut self, now: Time, retry: Backoff) {
+        if let AttemptState::InFlight { .. } = self.state {
             self.failures = self.failures.saturating_add(1);
-            self.next = Next::Retry { at: now + retry.after(self.failures) };
+            self.state = AttemptState::Retry { at: now + retry.after(self.failures) };
         }
     }
 
     /// Returns true if the request must be resent now, and if so marks it as sent.
     pub(crate) fn poll(&mut self, now: Time, timeout: Duration, retry: Backoff) -> bool {
-        match self.next {
-            Next::Answer { by } if by <= now => {
-                self.lost(now, retry);
+        match self.state {
+            AttemptState::InFlight { by } if by <= now => {
+                self.record_failure(now, retry);
                 false
             }
-            Next::Retry { at } if at <= now => {
-                self.next = Next::Answer { by: now + timeout };
+            AttemptState::Retry { at } if at <= now => {
+                self.state = AttemptState::InFlight { by: now + timeout };
                 true
             }
             _ => false,
@@ -52,9 +52,9 @@ impl Attempt {
 
     /// Returns the time of the next poll.
     pub(crate) fn wake_at(&self) -> Time {
-        match self.next {
-            Next::Answer { by } => by,
-            Next::Retry { at } => at,
+        match self.state {
+            AttemptState::InFlight { by } => by,
+            AttemptState::Retry { at } => at,
         }
     }
 

@@ -72,17 +72,17 @@ impl Gid {
     ///
     /// # Errors
     /// Returns [`ForeignName`] if Atoll did not generate the name.
-    pub fn from_xa(gtrid: &str, bqual: &str) -> Result<Gid, Foreign> {
+    pub fn from_xa(gtrid: &str, bqual: &str) -> Result<Gid, ForeignName> {
         let gid: Gid = format!("{gtrid}_{bqual}").parse()?;
         // The name must be split between `gtrid` and `bqual` exactly as Atoll splits it.
-        if gid.qualifier() == bqual { Ok(gid) } else { Err(Foreign) }
+        if gid.qualifier() == bqual { Ok(gid) } else { Err(ForeignName) }
     }
 }
 
 /// The error for a transaction name that Atoll did not generate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("not an Atoll transaction name")]
-pub struct Foreign;
+pub struct ForeignName;
 
 impl fmt::Display for Incarnation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -103,9 +103,9 @@ impl fmt::Display for Gid {
 }
 
 impl FromStr for TransactionId {
-    type Err = Foreign;
+    type Err = ForeignName;
 
-    fn from_str(text: &str) -> Result<Self, Foreign> {
+    fn from_str(text: &str) -> Result<Self, ForeignName> {
         let mut parts = text.split('_');
         let id = Self::read(&mut parts)?;
         canonical(id, parts.next().is_none(), text)
@@ -113,9 +113,9 @@ impl FromStr for TransactionId {
 }
 
 impl FromStr for Gid {
-    type Err = Foreign;
+    type Err = ForeignName;
 
-    fn from_str(text: &str) -> Result<Self, Foreign> {
+    fn from_str(text: &str) -> Result<Self, ForeignName> {
         let mut parts = text.split('_');
         let transaction = TransactionId::read(&mut parts)?;
         let participant = ParticipantId(number(parts.next())?);
@@ -128,24 +128,24 @@ impl FromStr for Gid {
 }
 
 impl TransactionId {
-    fn read<'a>(parts: &mut impl Iterator<Item = &'a str>) -> Result<Self, Foreign> {
+    fn read<'a>(parts: &mut impl Iterator<Item = &'a str>) -> Result<Self, ForeignName> {
         if parts.next() != Some(PREFIX) {
-            return Err(Foreign);
+            return Err(ForeignName);
         }
-        let cluster = u64::from_str_radix(parts.next().ok_or(Foreign)?, 16).map_err(|_| Foreign)?;
-        let (node, run) = parts.next().and_then(|part| part.split_once('-')).ok_or(Foreign)?;
+        let cluster = u64::from_str_radix(parts.next().ok_or(ForeignName)?, 16).map_err(|_| ForeignName)?;
+        let (node, run) = parts.next().and_then(|part| part.split_once('-')).ok_or(ForeignName)?;
         let coordinator = Incarnation { node: NodeId(number(Some(node))?), run: number(Some(run))? };
         Ok(TransactionId { cluster: ClusterId(cluster), coordinator, sequence: number(parts.next())? })
     }
 }
 
-fn number<T: FromStr>(part: Option<&str>) -> Result<T, Foreign> {
-    part.ok_or(Foreign)?.parse().map_err(|_| Foreign)
+fn number<T: FromStr>(part: Option<&str>) -> Result<T, ForeignName> {
+    part.ok_or(ForeignName)?.parse().map_err(|_| ForeignName)
 }
 
 /// Accepts only the canonical spelling of a name. Variants such as `+1`, `01` or uppercase digits are foreign.
-fn canonical<T: fmt::Display>(value: T, at_end: bool, text: &str) -> Result<T, Foreign> {
-    if at_end && value.to_string() == text { Ok(value) } else { Err(Foreign) }
+fn canonical<T: fmt::Display>(value: T, at_end: bool, text: &str) -> Result<T, ForeignName> {
+    if at_end && value.to_string() == text { Ok(value) } else { Err(ForeignName) }
 }
 
 // Decision records store the ID as text.
@@ -178,13 +178,13 @@ mod tests {
     }
 
     #[test]
-    fn names_read_as_they_are_written() -> Result<(), Foreign> {
+    fn names_round_trip() -> Result<(), ForeignName> {
         let gid = transaction().branch(ParticipantId(2), None);
         assert_eq!(gid.to_string(), "atoll_0000000000c0ffee_3-17_42_2");
         assert_eq!(transaction().to_string(), "atoll_0000000000c0ffee_3-17_42");
-        let told = transaction().branch(ParticipantId(2), Some(ParticipantId(5)));
-        assert_eq!(told.to_string(), "atoll_0000000000c0ffee_3-17_42_2_5");
-        for gid in [gid, told, LARGEST.branch(ParticipantId(u32::MAX), Some(ParticipantId(u32::MAX)))] {
+        let with_ledger = transaction().branch(ParticipantId(2), Some(ParticipantId(5)));
+        assert_eq!(with_ledger.to_string(), "atoll_0000000000c0ffee_3-17_42_2_5");
+        for gid in [gid, with_ledger, LARGEST.branch(ParticipantId(u32::MAX), Some(ParticipantId(u32::MAX)))] {
             assert_eq!(gid.to_string().parse(), Ok(gid));
             assert_eq!(Gid::from_xa(&gid.transaction.to_string(), &gid.qualifier()), Ok(gid));
         }
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn names_fit_the_engines() {
+    fn names_fit_postgres_and_xa_limits() {
         let gid = LARGEST.branch(ParticipantId(u32::MAX), Some(ParticipantId(u32::MAX)));
         assert!(gid.to_string().len() <= 199, "PostgreSQL's GIDSIZE is 200, including the terminating zero");
         assert!(gid.transaction.to_string().len() <= 64, "MAXGTRIDSIZE of XA");
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_names_are_left_alone() {
+    fn rejects_foreign_names() {
         let foreign = [
             "",
             "atoll",
@@ -228,23 +228,23 @@ mod tests {
             "atoll_0000000000c0ffee_3-17_42_-1",
         ];
         for name in foreign {
-            assert_eq!(name.parse::<Gid>(), Err(Foreign), "{name:?}");
+            assert_eq!(name.parse::<Gid>(), Err(ForeignName), "{name:?}");
         }
-        assert_eq!("atoll_0000000000c0ffee_3-17_42_2".parse::<TransactionId>(), Err(Foreign));
+        assert_eq!("atoll_0000000000c0ffee_3-17_42_2".parse::<TransactionId>(), Err(ForeignName));
         assert_eq!(
             Gid::from_xa("atoll_0000000000c0ffee_3-17", "42_2"),
-            Err(Foreign),
+            Err(ForeignName),
             "the name is split at the wrong position"
         );
         assert_eq!(
             Gid::from_xa("atoll_0000000000c0ffee_3-17_42_2", "5"),
-            Err(Foreign),
+            Err(ForeignName),
             "the name is split at the wrong position"
         );
     }
 
     #[test]
-    fn records_hold_names_as_text() -> serde_json::Result<()> {
+    fn serializes_transaction_id_as_text() -> serde_json::Result<()> {
         let json = serde_json::to_string(&transaction())?;
         assert_eq!(json, "\"atoll_0000000000c0ffee_3-17_42\"");
         assert_eq!(serde_json::from_str::<TransactionId>(&json)?, transaction());

@@ -35,7 +35,7 @@
 //!
 //! # Assumptions
 //!
-//! 1. `Prepared`, `Committed` and `Logged` are reported only when they are *durable*. On MySQL this requires
+//! 1. `Prepared`, `Committed` and `LoggedEntry` are reported only when they are *durable*. On MySQL this requires
 //!    `innodb_flush_log_at_trx_commit = 1`. PostgreSQL flushes `PREPARE TRANSACTION` and `COMMIT PREPARED` regardless
 //!    of `synchronous_commit`.
 //! 2. `Committed` is reported only when the transaction is visible to every later snapshot.
@@ -54,7 +54,7 @@
 //! 8. When a decision log or ledger reports that a decision is not recorded, that result is final.
 //! 9. The clock behind [`Time`] keeps running while the process or machine is suspended (`CLOCK_BOOTTIME`). Its rate is
 //!    within [`election::holder::Options::skew`] of real time.
-//! 10. The holder's register is replicated by applying proposals with [`election::holder::Register::change`] in the
+//! 10. The holder's register is replicated by applying proposals with [`election::holder::Register::compare_and_set`] in the
 //!     same order on every node. Every resource that a holder changes checks an [`election::Fence`] that is stored with
 //!     it. A new holder first gets its epoch admitted by the fences of all resources that it will read or change.
 //!
@@ -97,6 +97,6 @@ pub mod timestamp;
 pub mod view;
 
 pub use decision::Decision;
-pub use gid::{Foreign, Gid, Incarnation, TransactionId};
-pub use names::Names;
+pub use gid::{ForeignName, Gid, Incarnation, TransactionId};
+pub use names::ParticipantNames;
 pub use time::{Backoff, Time};

@@ -30,7 +30,7 @@ pub enum Mode {
 
 /// A message from the lock server to a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Told<R> {
+pub enum LockNotification<R> {
     /// The lock is granted in this mode, with its number.
     Granted(R, Mode, u64),
     /// The node must downgrade the lock to at most this mode as soon as possible.
@@ -39,10 +39,10 @@ pub enum Told<R> {
 
 /// The central table of lock holders and waiters.
 #[derive(Debug)]
-pub struct Keeper<R> {
+pub struct LockServer<R> {
     locks: BTreeMap<R, Lock>,
     /// True while nodes may still hold locks granted by a previous lock server.
-    succeeds: bool,
+    in_grace_period: bool,
 }
 
 #[derive(Debug, Default)]
@@ -59,136 +59,136 @@ struct Holder {
     recalled: Option<Option<Mode>>,
 }
 
-impl<R> Default for Keeper<R> {
+impl<R> Default for LockServer<R> {
     fn default() -> Self {
-        Keeper { locks: BTreeMap::new(), succeeds: false }
+        LockServer { locks: BTreeMap::new(), in_grace_period: false }
     }
 }
 
-impl<R: Copy + Ord> Keeper<R> {
+impl<R: Copy + Ord> LockServer<R> {
     /// Creates a lock server while nodes may still act on locks granted by a previous one. No exclusive lock is granted
     /// until [`LockServer::end_grace_period`] is called.
-    pub fn succeeding() -> Keeper<R> {
-        Keeper { succeeds: true, ..Keeper::default() }
+    pub fn with_grace_period() -> LockServer<R> {
+        LockServer { in_grace_period: true, ..LockServer::default() }
     }
 
     /// Records that no node acts on locks of a previous lock server any more. Returns the messages to send.
-    pub fn is_alone(&mut self) -> Vec<(Incarnation, Told<R>)> {
-        if !std::mem::take(&mut self.succeeds) {
+    pub fn end_grace_period(&mut self) -> Vec<(Incarnation, LockNotification<R>)> {
+        if !std::mem::take(&mut self.in_grace_period) {
             return vec![];
         }
         let resources: Vec<R> = self.locks.keys().copied().collect();
-        resources.into_iter().flat_map(|resource| self.serve(resource)).collect()
+        resources.into_iter().flat_map(|resource| self.grant_waiters(resource)).collect()
     }
 
     /// Handles a node's lock request. Returns the messages to send.
-    pub fn wants(&mut self, node: Incarnation, resource: R, mode: Mode) -> Vec<(Incarnation, Told<R>)> {
+    pub fn request(&mut self, node: Incarnation, resource: R, mode: Mode) -> Vec<(Incarnation, LockNotification<R>)> {
         self.locks.entry(resource).or_default().waiting.push_back((node, mode));
-        self.serve(resource)
+        self.grant_waiters(resource)
     }
 
     /// Handles a node's downgrade of a lock to `keep`, where `None` releases it. `number` is the node's greatest value
     /// for the lock. Returns the messages to send.
-    pub fn keeps(
+    pub fn downgrade(
         &mut self,
         node: Incarnation,
         resource: R,
         keep: Option<Mode>,
         number: u64,
-    ) -> Vec<(Incarnation, Told<R>)> {
+    ) -> Vec<(Incarnation, LockNotification<R>)> {
         let Some(lock) = self.locks.get_mut(&resource) else { return vec![] };
         lock.number = lock.number.max(number);
         match (lock.holders.get_mut(&node), keep) {
             (Some(holder), Some(mode)) => {
                 holder.mode = holder.mode.min(mode);
-                holder.recalled = holder.recalled.filter(|most| Some(holder.mode) > *most);
+                holder.recalled = holder.recalled.filter(|max_mode| Some(holder.mode) > *max_mode);
             }
             _ => drop(lock.holders.remove(&node)),
         }
-        self.serve(resource)
+        self.grant_waiters(resource)
     }
 
     /// Releases all locks of a node and cancels its requests. Returns the messages to send.
-    pub fn gone(&mut self, node: Incarnation) -> Vec<(Incarnation, Told<R>)> {
+    pub fn remove_node(&mut self, node: Incarnation) -> Vec<(Incarnation, LockNotification<R>)> {
         let concerned = |lock: &Lock| lock.holders.contains_key(&node) || lock.waiting.iter().any(|(n, _)| *n == node);
         let resources: Vec<R> =
             self.locks.iter().filter(|(_, lock)| concerned(lock)).map(|(resource, _)| *resource).collect();
-        let mut told = vec![];
+        let mut messages = vec![];
         for resource in resources {
             if let Some(lock) = self.locks.get_mut(&resource) {
                 lock.holders.remove(&node);
                 lock.waiting.retain(|(waiting, _)| *waiting != node);
             }
-            told.extend(self.serve(resource));
+            messages.extend(self.grant_waiters(resource));
         }
-        told
+        messages
     }
 
     /// Grants waiting requests in FIFO order, and recalls the locks that block the first one that cannot be granted.
-    fn serve(&mut self, resource: R) -> Vec<(Incarnation, Told<R>)> {
-        let mut told = vec![];
-        let Some(lock) = self.locks.get_mut(&resource) else { return told };
+    fn grant_waiters(&mut self, resource: R) -> Vec<(Incarnation, LockNotification<R>)> {
+        let mut messages = vec![];
+        let Some(lock) = self.locks.get_mut(&resource) else { return messages };
         while let Some((node, mode)) = lock.waiting.front().copied() {
-            let most = match mode {
+            let max_mode = match mode {
                 Mode::Shared => Some(Mode::Shared),
                 Mode::Exclusive => None,
             };
-            let mut is_free = mode == Mode::Shared || !self.succeeds;
+            let mut is_free = mode == Mode::Shared || !self.in_grace_period;
             for (other, holder) in &mut lock.holders {
                 // The requester's response to an earlier recall may still be in flight. Wait for it, or it would be
                 // mistaken for a release of the new grant.
                 let awaited = *other == node && holder.recalled.is_some();
-                let disturbs = *other != node && Some(holder.mode) > most;
-                is_free &= !awaited && !disturbs;
-                if disturbs && holder.recalled.is_none_or(|before| before > most) {
-                    holder.recalled = Some(most);
-                    told.push((*other, Told::Recalled(resource, most)));
+                let conflicts = *other != node && Some(holder.mode) > max_mode;
+                is_free &= !awaited && !conflicts;
+                if conflicts && holder.recalled.is_none_or(|before| before > max_mode) {
+                    holder.recalled = Some(max_mode);
+                    messages.push((*other, LockNotification::Recalled(resource, max_mode)));
                 }
             }
             if !is_free {
-                return told;
+                return messages;
             }
             lock.waiting.pop_front();
             let held = lock.holders.entry(node).or_insert(Holder { mode, recalled: None });
             held.mode = held.mode.max(mode);
-            told.push((node, Told::Granted(resource, held.mode, lock.number)));
+            messages.push((node, LockNotification::Granted(resource, held.mode, lock.number)));
         }
         if lock.holders.is_empty() && lock.number == 0 {
             self.locks.remove(&resource);
         }
-        told
+        messages
     }
 }
 
 /// The locks that one node holds, and their use by local transactions.
 #[derive(Debug)]
-pub struct Cache<R> {
+pub struct LockCache<R> {
     locks: HashMap<R, Entry>,
 }
 
 #[derive(Debug, Default)]
 struct Entry {
-    has: Option<Mode>,
-    asked: Option<Mode>,
+    held: Option<Mode>,
+    requested: Option<Mode>,
     recalled: Option<Option<Mode>>,
-    used: Users,
+    used: ModeCounts,
     /// Local transactions that are waiting for the lock.
-    waiting: Users,
+    waiting: ModeCounts,
     /// The number of waiters that the last grant satisfies and that have not yet acquired the lock or given up. They
     /// take priority over a recall.
-    owed: usize,
+    reserved: usize,
     number: u64,
 }
 
 /// The number of transactions per lock mode.
 #[derive(Clone, Copy, Debug, Default)]
-struct Users {
+struct ModeCounts {
     shared: usize,
     exclusive: usize,
 }
 
-impl Users {
-    fn of(&mut self, mode: Mode) -> &mut usize {
+impl ModeCounts {
+    fn count_mut(&mut self, mode: Mode) -> &mut usize {
         match mode {
             Mode::Shared => &mut self.shared,
             Mode::Exclusive => &mut self.exclusive,
@@ -196,18 +196,18 @@ impl Users {
     }
 
     /// Returns the number of transactions whose request is satisfied by the `held` mode.
-    fn content_with(self, has: Option<Mode>) -> usize {
-        match has {
+    fn satisfied_by(self, held: Option<Mode>) -> usize {
+        match held {
             None => 0,
             Some(Mode::Shared) => self.shared,
             Some(Mode::Exclusive) => self.shared + self.exclusive,
         }
     }
 
-    fn most(self) -> Option<Mode> {
+    fn strongest_mode(self) -> Option<Mode> {
         match self {
-            Users { exclusive: 1.., .. } => Some(Mode::Exclusive),
-            Users { shared: 1.., .. } => Some(Mode::Shared),
+            ModeCounts { exclusive: 1.., .. } => Some(Mode::Exclusive),
+            ModeCounts { shared: 1.., .. } => Some(Mode::Shared),
             _ => None,
         }
     }
@@ -215,89 +215,89 @@ impl Users {
 
 /// The result of trying to acquire a lock from the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Taken {
+pub enum AcquireResult {
     /// The lock was acquired and must be [released](LockCache::release).
-    Here,
+    Acquired,
     /// The caller must request the lock from the lock server.
-    Ask,
+    MustRequest,
     /// The lock has already been requested. Retry after the next grant.
-    Wait,
+    Pending,
 }
 
 /// The mode that a node retains after a recall, and the lock's number to send back.
-pub type Left = (Option<Mode>, u64);
+pub type LockDowngrade = (Option<Mode>, u64);
 
-impl<R> Default for Cache<R> {
+impl<R> Default for LockCache<R> {
     fn default() -> Self {
-        Cache { locks: HashMap::new() }
+        LockCache { locks: HashMap::new() }
     }
 }
 
-impl<R: Copy + Eq + Hash> Cache<R> {
+impl<R: Copy + Eq + Hash> LockCache<R> {
     /// Tries to acquire a lock for a transaction.
-    pub fn takes(&mut self, resource: R, mode: Mode) -> Taken {
+    pub fn try_acquire(&mut self, resource: R, mode: Mode) -> AcquireResult {
         let entry = self.locks.entry(resource).or_default();
         // Requests that arrive after a recall wait, so that other nodes are not starved.
-        let is_open = entry.owed > 0 || entry.recalled.is_none_or(|most| Some(mode) <= most);
-        if entry.has >= Some(mode) && is_open {
-            *entry.used.of(mode) += 1;
-            entry.owed = entry.owed.saturating_sub(1);
-            return Taken::Here;
+        let is_open = entry.reserved > 0 || entry.recalled.is_none_or(|max_mode| Some(mode) <= max_mode);
+        if entry.held >= Some(mode) && is_open {
+            *entry.used.count_mut(mode) += 1;
+            entry.reserved = entry.reserved.saturating_sub(1);
+            return AcquireResult::Acquired;
         }
-        if entry.asked >= Some(mode) {
-            return Taken::Wait;
+        if entry.requested >= Some(mode) {
+            return AcquireResult::Pending;
         }
-        entry.asked = Some(mode);
-        Taken::Ask
+        entry.requested = Some(mode);
+        AcquireResult::MustRequest
     }
 
     /// Registers a waiting transaction. A lock granted in the meantime is not given up before the transaction has had a
     /// chance to acquire it.
-    pub fn waits(&mut self, resource: R, mode: Mode) {
-        *self.locks.entry(resource).or_default().waiting.of(mode) += 1;
+    pub fn add_waiter(&mut self, resource: R, mode: Mode) {
+        *self.locks.entry(resource).or_default().waiting.count_mut(mode) += 1;
     }
 
     /// Unregisters a waiter that acquired the lock or gave up. Returns the downgrade to send to the lock server if this
     /// completes a recall.
-    pub fn leaves(&mut self, resource: R, mode: Mode) -> Option<Left> {
+    pub fn remove_waiter(&mut self, resource: R, mode: Mode) -> Option<LockDowngrade> {
         let entry = self.locks.get_mut(&resource)?;
-        let waiting = entry.waiting.of(mode);
+        let waiting = entry.waiting.count_mut(mode);
         *waiting = waiting.saturating_sub(1);
-        entry.owed = entry.owed.min(entry.waiting.content_with(entry.has));
-        self.settle(resource)
+        entry.reserved = entry.reserved.min(entry.waiting.satisfied_by(entry.held));
+        self.try_complete_recall(resource)
     }
 
     /// Releases a transaction's lock. Returns the downgrade to send to the lock server if this completes a recall.
-    pub fn gives(&mut self, resource: R, mode: Mode) -> Option<Left> {
+    pub fn release(&mut self, resource: R, mode: Mode) -> Option<LockDowngrade> {
         let entry = self.locks.get_mut(&resource)?;
-        let users = entry.used.of(mode);
+        let users = entry.used.count_mut(mode);
         *users = users.saturating_sub(1);
-        self.settle(resource)
+        self.try_complete_recall(resource)
     }
 
     /// Handles a message from the lock server. Returns the downgrade to send back if a recall can be completed now.
-    pub fn hears(&mut self, told: Told<R>) -> Option<(R, Left)> {
-        let resource = match told {
-            Told::Granted(resource, mode, number) => {
+    pub fn handle_notification(&mut self, messages: LockNotification<R>) -> Option<(R, LockDowngrade)> {
+        let resource = match messages {
+            LockNotification::Granted(resource, mode, number) => {
                 let entry = self.locks.entry(resource).or_default();
-                entry.has = entry.has.max(Some(mode));
-                entry.owed = entry.waiting.content_with(entry.has);
-                entry.asked = entry.asked.filter(|asked| *asked > mode);
+                entry.held = entry.held.max(Some(mode));
+                entry.reserved = entry.waiting.satisfied_by(entry.held);
+                entry.requested = entry.requested.filter(|requested| *requested > mode);
                 entry.number = entry.number.max(number);
                 resource
             }
-            Told::Recalled(resource, most) => {
+            LockNotification::Recalled(resource, max_mode) => {
                 let entry = self.locks.entry(resource).or_default();
-                entry.recalled = Some(entry.recalled.map_or(most, |before| before.min(most)));
+                entry.recalled = Some(entry.recalled.map_or(max_mode, |before| before.min(max_mode)));
                 resource
             }
         };
-        Some((resource, self.settle(resource)?))
+        Some((resource, self.try_complete_recall(resource)?))
     }
 
     /// Returns the mode in which this node holds the lock, whether or not it is in use.
-    pub fn has(&self, resource: R) -> Option<Mode> {
-        self.locks.get(&resource).and_then(|entry| entry.has)
+    pub fn held_mode(&self, resource: R) -> Option<Mode> {
+        self.locks.get(&resource).and_then(|entry| entry.held)
     }
 
     /// Returns the greatest known number of a lock.
@@ -306,20 +306,20 @@ impl<R: Copy + Eq + Hash> Cache<R> {
     }
 
     /// Raises the number that is sent to the lock server when the lock is given up.
-    pub fn note(&mut self, resource: R, number: u64) {
+    pub fn raise_number(&mut self, resource: R, number: u64) {
         let entry = self.locks.entry(resource).or_default();
         entry.number = entry.number.max(number);
     }
 
-    fn settle(&mut self, resource: R) -> Option<Left> {
+    fn try_complete_recall(&mut self, resource: R) -> Option<LockDowngrade> {
         let entry = self.locks.get_mut(&resource)?;
-        let most = entry.recalled?;
-        if entry.used.most() > most || entry.owed > 0 {
+        let max_mode = entry.recalled?;
+        if entry.used.strongest_mode() > max_mode || entry.reserved > 0 {
             return None;
         }
         entry.recalled = None;
-        entry.has = entry.has.min(most);
-        Some((entry.has, entry.number))
+        entry.held = entry.held.min(max_mode);
+        Some((entry.held, entry.number))
     }
 }
 
@@ -338,61 +338,67 @@ mod tests {
     }
 
     #[test]
-    fn nobody_gets_a_lock_alone_while_others_may_have_it_from_another_keeper() {
-        let mut keeper = Keeper::succeeding();
-        assert_eq!(keeper.wants(A, 't', Mode::Shared), [(A, Told::Granted('t', Mode::Shared, 0))]);
-        assert_eq!(keeper.wants(B, 't', Mode::Exclusive), [(A, Told::Recalled('t', None))]);
-        assert_eq!(keeper.keeps(A, 't', None, 0), []);
-        assert_eq!(keeper.is_alone(), [(B, Told::Granted('t', Mode::Exclusive, 0))]);
-        assert_eq!(keeper.wants(A, 'u', Mode::Exclusive), [(A, Told::Granted('u', Mode::Exclusive, 0))]);
+    fn grants_no_exclusive_lock_during_grace_period() {
+        let mut server = LockServer::with_grace_period();
+        assert_eq!(server.request(A, 't', Mode::Shared), [(A, LockNotification::Granted('t', Mode::Shared, 0))]);
+        assert_eq!(server.request(B, 't', Mode::Exclusive), [(A, LockNotification::Recalled('t', None))]);
+        assert_eq!(server.downgrade(A, 't', None, 0), []);
+        assert_eq!(server.end_grace_period(), [(B, LockNotification::Granted('t', Mode::Exclusive, 0))]);
+        assert_eq!(server.request(A, 'u', Mode::Exclusive), [(A, LockNotification::Granted('u', Mode::Exclusive, 0))]);
     }
 
     #[test]
-    fn a_lock_stays_until_another_node_wants_it() {
-        let (mut keeper, mut a) = (Keeper::default(), Cache::default());
-        assert_eq!(a.takes('t', Mode::Shared), Taken::Ask);
-        assert_eq!(a.takes('t', Mode::Shared), Taken::Wait);
-        assert_eq!(keeper.wants(A, 't', Mode::Shared), [(A, Told::Granted('t', Mode::Shared, 0))]);
-        a.hears(Told::Granted('t', Mode::Shared, 0));
-        assert_eq!(a.takes('t', Mode::Shared), Taken::Here);
-        assert_eq!(a.gives('t', Mode::Shared), None);
-        assert_eq!(a.has('t'), Some(Mode::Shared));
-        assert_eq!(a.takes('t', Mode::Shared), Taken::Here, "a cached lock needs no request");
+    fn caches_lock_until_another_node_requests_it() {
+        let (mut server, mut a) = (LockServer::default(), LockCache::default());
+        assert_eq!(a.try_acquire('t', Mode::Shared), AcquireResult::MustRequest);
+        assert_eq!(a.try_acquire('t', Mode::Shared), AcquireResult::Pending);
+        assert_eq!(server.request(A, 't', Mode::Shared), [(A, LockNotification::Granted('t', Mode::Shared, 0))]);
+        a.handle_notification(LockNotification::Granted('t', Mode::Shared, 0));
+        assert_eq!(a.try_acquire('t', Mode::Shared), AcquireResult::Acquired);
+        assert_eq!(a.release('t', Mode::Shared), None);
+        assert_eq!(a.held_mode('t'), Some(Mode::Shared));
+        assert_eq!(a.try_acquire('t', Mode::Shared), AcquireResult::Acquired, "a cached lock needs no request");
 
-        assert_eq!(keeper.wants(B, 't', Mode::Exclusive), [(A, Told::Recalled('t', None))]);
-        assert_eq!(a.hears(Told::Recalled('t', None)), None, "the lock is still in use");
-        assert_eq!(a.takes('t', Mode::Shared), Taken::Ask, "a new request should queue behind B");
-        assert_eq!(keeper.wants(A, 't', Mode::Shared), []);
-        a.note('t', 7);
-        assert_eq!(a.gives('t', Mode::Shared), Some((None, 7)));
-        assert_eq!(a.has('t'), None);
-        let after = [(B, Told::Granted('t', Mode::Exclusive, 7)), (B, Told::Recalled('t', Some(Mode::Shared)))];
-        assert_eq!(keeper.keeps(A, 't', None, 7), after);
-        assert_eq!(keeper.keeps(B, 't', Some(Mode::Shared), 3), [(A, Told::Granted('t', Mode::Shared, 7))]);
+        assert_eq!(server.request(B, 't', Mode::Exclusive), [(A, LockNotification::Recalled('t', None))]);
+        assert_eq!(a.handle_notification(LockNotification::Recalled('t', None)), None, "the lock is still in use");
+        assert_eq!(a.try_acquire('t', Mode::Shared), AcquireResult::MustRequest, "a new request should queue behind B");
+        assert_eq!(server.request(A, 't', Mode::Shared), []);
+        a.raise_number('t', 7);
+        assert_eq!(a.release('t', Mode::Shared), Some((None, 7)));
+        assert_eq!(a.held_mode('t'), None);
+        let after = [
+            (B, LockNotification::Granted('t', Mode::Exclusive, 7)),
+            (B, LockNotification::Recalled('t', Some(Mode::Shared))),
+        ];
+        assert_eq!(server.downgrade(A, 't', None, 7), after);
+        assert_eq!(
+            server.downgrade(B, 't', Some(Mode::Shared), 3),
+            [(A, LockNotification::Granted('t', Mode::Shared, 7))]
+        );
     }
 
     #[test]
-    fn a_node_that_is_gone_holds_nobody_up() {
-        let mut keeper = Keeper::default();
-        keeper.wants(A, 't', Mode::Exclusive);
-        assert_eq!(keeper.wants(B, 't', Mode::Exclusive), [(A, Told::Recalled('t', None))]);
-        assert_eq!(keeper.wants(C, 't', Mode::Shared), []);
-        assert_eq!(keeper.gone(B), []);
-        assert_eq!(keeper.gone(A), [(C, Told::Granted('t', Mode::Shared, 0))]);
-        assert_eq!(keeper.gone(C), []);
-        assert!(keeper.locks.is_empty());
+    fn removed_node_blocks_no_requests() {
+        let mut server = LockServer::default();
+        server.request(A, 't', Mode::Exclusive);
+        assert_eq!(server.request(B, 't', Mode::Exclusive), [(A, LockNotification::Recalled('t', None))]);
+        assert_eq!(server.request(C, 't', Mode::Shared), []);
+        assert_eq!(server.remove_node(B), []);
+        assert_eq!(server.remove_node(A), [(C, LockNotification::Granted('t', Mode::Shared, 0))]);
+        assert_eq!(server.remove_node(C), []);
+        assert!(server.locks.is_empty());
     }
 
     /// A message to the lock server: a request (`Ok`) or a downgrade (`Err`).
-    type Message = (u8, Result<Mode, Left>);
+    type Message = (u8, Result<Mode, LockDowngrade>);
 
     /// A simulation in which transactions on several nodes acquire and release locks at random. Messages are delayed
     /// but arrive in order.
-    struct World {
+    struct Simulation {
         rng: Rng,
-        keeper: Keeper<u8>,
+        keeper: LockServer<u8>,
         nodes: Vec<Node>,
-        to: Vec<VecDeque<Told<u8>>>,
+        to: Vec<VecDeque<LockNotification<u8>>>,
         from: Vec<VecDeque<Message>>,
         taken: usize,
     }
@@ -400,31 +406,31 @@ mod tests {
     /// A node's lock cache, with the transactions that hold locks and those that wait.
     #[derive(Debug, Default)]
     struct Node {
-        cache: Cache<u8>,
+        cache: LockCache<u8>,
         users: Vec<(u8, Mode)>,
         waiting: Vec<(u8, Mode)>,
     }
 
     impl Node {
         /// Tries to acquire a lock. Returns whether it succeeded and the request to send, if any.
-        fn tries(&mut self, lock: u8, mode: Mode) -> (bool, Option<Message>) {
-            match self.cache.takes(lock, mode) {
-                Taken::Here => {
+        fn try_lock(&mut self, lock: u8, mode: Mode) -> (bool, Option<Message>) {
+            match self.cache.try_acquire(lock, mode) {
+                AcquireResult::Acquired => {
                     self.users.push((lock, mode));
                     (true, None)
                 }
-                Taken::Ask => (false, Some((lock, Ok(mode)))),
-                Taken::Wait => (false, None),
+                AcquireResult::MustRequest => (false, Some((lock, Ok(mode)))),
+                AcquireResult::Pending => (false, None),
             }
         }
     }
 
-    impl World {
-        fn new(seed: u64, nodes: usize) -> World {
+    impl Simulation {
+        fn new(seed: u64, nodes: usize) -> Simulation {
             let (to, from) =
                 ((0..nodes).map(|_| VecDeque::new()).collect(), (0..nodes).map(|_| VecDeque::new()).collect());
             let nodes = (0..nodes).map(|_| Default::default()).collect();
-            World { rng: Rng::new(seed), keeper: Keeper::default(), nodes, to, from, taken: 0 }
+            Simulation { rng: Rng::new(seed), keeper: LockServer::default(), nodes, to, from, taken: 0 }
         }
 
         fn step(&mut self, wants: bool) {
@@ -433,41 +439,45 @@ mod tests {
             match self.rng.below(5) {
                 0 if wants && node.waiting.len() < 4 => {
                     let (lock, mode) = (self.rng.below(2) as u8, [Mode::Shared, Mode::Exclusive][self.rng.below(2)]);
-                    let (taken, said) = node.tries(lock, mode);
+                    let (taken, request) = node.try_lock(lock, mode);
                     if !taken {
-                        node.cache.waits(lock, mode);
+                        node.cache.add_waiter(lock, mode);
                         node.waiting.push((lock, mode));
                     }
                     self.taken += usize::from(taken);
-                    self.from[at].extend(said);
+                    self.from[at].extend(request);
                 }
                 // A waiter retries, and sometimes gives up.
                 1 if !node.waiting.is_empty() => {
                     let which = self.rng.below(node.waiting.len());
                     let (lock, mode) = node.waiting[which];
-                    let (taken, said) = node.tries(lock, mode);
-                    self.from[at].extend(said);
+                    let (taken, request) = node.try_lock(lock, mode);
+                    self.from[at].extend(request);
                     if taken || wants && self.rng.chance(50) {
                         node.waiting.swap_remove(which);
-                        self.from[at].extend(node.cache.leaves(lock, mode).map(|left| (lock, Err(left))));
+                        self.from[at]
+                            .extend(node.cache.remove_waiter(lock, mode).map(|downgrade| (lock, Err(downgrade))));
                     }
                     self.taken += usize::from(taken);
                 }
                 2 if !node.users.is_empty() => {
                     let (lock, mode) = node.users.swap_remove(self.rng.below(node.users.len()));
-                    self.from[at].extend(node.cache.gives(lock, mode).map(|left| (lock, Err(left))));
+                    self.from[at].extend(node.cache.release(lock, mode).map(|downgrade| (lock, Err(downgrade))));
                 }
                 3 => {
-                    let left = self.to[at].pop_front().and_then(|told| node.cache.hears(told));
-                    self.from[at].extend(left.map(|(lock, left)| (lock, Err(left))));
+                    let downgrade =
+                        self.to[at].pop_front().and_then(|messages| node.cache.handle_notification(messages));
+                    self.from[at].extend(downgrade.map(|(lock, downgrade)| (lock, Err(downgrade))));
                 }
                 _ => {
-                    let told = match self.from[at].pop_front() {
-                        Some((lock, Ok(mode))) => self.keeper.wants(run(at as u16), lock, mode),
-                        Some((lock, Err((keep, number)))) => self.keeper.keeps(run(at as u16), lock, keep, number),
+                    let messages = match self.from[at].pop_front() {
+                        Some((lock, Ok(mode))) => self.keeper.request(run(at as u16), lock, mode),
+                        Some((lock, Err((keep, number)))) => self.keeper.downgrade(run(at as u16), lock, keep, number),
                         None => vec![],
                     };
-                    told.into_iter().for_each(|(who, told)| self.to[usize::from(who.node.0)].push_back(told));
+                    messages
+                        .into_iter()
+                        .for_each(|(recipient, messages)| self.to[usize::from(recipient.node.0)].push_back(messages));
                 }
             }
         }
@@ -487,20 +497,20 @@ mod tests {
     }
 
     #[test]
-    fn locks_in_use_go_together_and_nobody_waits_for_ever() {
+    fn locks_never_conflict_and_all_waiters_finish() {
         for seed in 0..300 {
-            let mut world = World::new(seed, 2 + seed as usize % 3);
+            let mut simulation = Simulation::new(seed, 2 + seed as usize % 3);
             for _ in 0..1000 {
-                world.step(true);
-                world.check(seed);
+                simulation.step(true);
+                simulation.check(seed);
             }
-            assert!(world.taken > 20, "seed {seed}: {}", world.taken);
+            assert!(simulation.taken > 20, "seed {seed}: {}", simulation.taken);
             for _ in 0..10_000 {
-                world.step(false);
-                world.check(seed);
+                simulation.step(false);
+                simulation.check(seed);
             }
             let idle = |node: &Node| node.waiting.is_empty() && node.users.is_empty();
-            assert!(world.nodes.iter().all(idle), "seed {seed}: {:?} {:?}", world.nodes, world.keeper);
+            assert!(simulation.nodes.iter().all(idle), "seed {seed}: {:?} {:?}", simulation.nodes, simulation.keeper);
         }
     }
 }

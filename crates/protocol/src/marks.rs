@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of incarnations in a history. A version that is older than all of them is assumed to be an ancestor.
-const MAX_RUNS: usize = 32;
+const MAX_INCARNATIONS: usize = 32;
 
 /// The identity and progress of a node's store.
 ///
@@ -29,11 +29,11 @@ const MAX_RUNS: usize = 32;
 pub struct History {
     /// Grows whenever the node rejoins with a stale store. A higher generation supersedes all lower ones.
     generation: u64,
-    runs: Vec<RunMark>,
+    runs: Vec<IncarnationMark>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct RunMark {
+struct IncarnationMark {
     number: u32,
     /// A random ID, so that two copies of a store cannot produce the same incarnation.
     id: u64,
@@ -49,7 +49,7 @@ impl History {
         let Some(last) = other.runs.last() else { return true };
         match self.runs.iter().find(|run| run.number == last.number) {
             Some(run) => run.id == last.id && run.ticks >= last.ticks,
-            None => self.runs.len() == MAX_RUNS && last.number < self.runs[0].number,
+            None => self.runs.len() == MAX_INCARNATIONS && last.number < self.runs[0].number,
         }
     }
 }
@@ -119,7 +119,7 @@ impl MarkTable {
     }
 
     /// Returns the number of this node's last incarnation, on any store.
-    pub fn last_run(&self) -> Option<u32> {
+    pub fn last_incarnation(&self) -> Option<u32> {
         Some(self.known.get(&self.me)?.runs.last()?.number)
     }
 
@@ -132,9 +132,9 @@ impl MarkTable {
     ///
     /// # Errors
     /// Returns a conflict if a history has forked or a store in use turns out to be stale. The table is then unchanged.
-    pub fn merge(&mut self, theirs: &Histories, is_in_use: bool) -> Result<(), Conflict> {
+    pub fn merge(&mut self, remote: &Histories, is_in_use: bool) -> Result<(), Conflict> {
         let mut newer = vec![];
-        for (node, history) in theirs {
+        for (node, history) in remote {
             let known = self.known.get(node);
             if known.is_some_and(|known| known.contains(history)) {
                 continue;
@@ -166,7 +166,7 @@ impl MarkTable {
 
     /// Records that the node joined at `index` of the cluster's log. The index makes the generation unique even if no
     /// running node has a record of the previous one.
-    pub fn joined(&mut self, index: u64) {
+    pub fn mark_joined(&mut self, index: u64) {
         self.phase = Phase::Rebuilding;
         self.own = History { generation: index.max(self.generation() + 1), runs: vec![] };
     }
@@ -180,15 +180,15 @@ impl MarkTable {
     }
 
     /// Records that the catalog relies on no stale replica in this store.
-    pub fn rebuilt(&mut self) {
+    pub fn mark_rebuilt(&mut self) {
         self.phase = Phase::Trusted;
     }
 
     /// Starts an incarnation. `number` must be greater than [`MarkTable::last_incarnation`].
-    pub fn begin_run(&mut self, number: u32, id: u64) {
+    pub fn begin_incarnation(&mut self, number: u32, id: u64) {
         let runs = &mut self.own.runs;
-        runs.push(RunMark { number, id, ticks: 0 });
-        runs.drain(..runs.len().saturating_sub(MAX_RUNS));
+        runs.push(IncarnationMark { number, id, ticks: 0 });
+        runs.drain(..runs.len().saturating_sub(MAX_INCARNATIONS));
         self.known.insert(self.me, self.own.clone());
     }
 
@@ -211,7 +211,7 @@ mod tests {
 
     fn running(node: NodeId) -> MarkTable {
         let mut table = MarkTable::new(node);
-        table.begin_run(10, u64::from(node.0));
+        table.begin_incarnation(10, u64::from(node.0));
         table
     }
 
@@ -244,14 +244,14 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_store_that_has_run_is_a_conflict_however_long_it_ran() -> Result<(), Conflict> {
+    fn stale_store_that_ran_conflicts_regardless_of_duration() -> Result<(), Conflict> {
         let (mut a, mut b, mut c) = (running(A), running(B), running(C));
         let mut copy = a.clone();
-        a.begin_run(11, 7);
+        a.begin_incarnation(11, 7);
         b.merge(a.histories(), true)?;
-        copy.begin_run(11, 8);
+        copy.begin_incarnation(11, 8);
         (0..100).for_each(|_| copy.tick());
-        copy.begin_run(12, 9);
+        copy.begin_incarnation(12, 9);
         c.merge(copy.histories(), true)?;
         let before = b.clone();
         assert_eq!(b.merge(c.histories(), false), Err(Conflict(A)));
@@ -268,8 +268,8 @@ mod tests {
         b.merge(a.histories(), true)?;
         let mut blank = MarkTable::new(A);
         blank.begin_joining();
-        blank.joined(5);
-        blank.begin_run(3, 1);
+        blank.mark_joined(5);
+        blank.begin_incarnation(3, 1);
         blank.merge(b.histories(), true)?;
         b.merge(blank.histories(), true)?;
         assert_eq!((blank.is_stale(), b.histories()[&A].generation), (false, 5));
@@ -284,8 +284,8 @@ mod tests {
         let mut copy = a.clone();
         copy.abandon_join_if_superseded(0);
         assert_eq!(copy.phase(), Phase::Joining);
-        a.joined(5);
-        a.begin_run(3, 1);
+        a.mark_joined(5);
+        a.begin_incarnation(3, 1);
         copy.merge(a.histories(), false)?;
         copy.abandon_join_if_superseded(0);
         assert!(copy.is_stale());
@@ -293,11 +293,11 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_that_missed_more_runs_than_are_kept_reports_no_conflict() -> Result<(), Conflict> {
+    fn witness_older_than_retained_history_reports_no_conflict() -> Result<(), Conflict> {
         let (mut a, mut b) = (running(A), running(B));
         b.merge(a.histories(), true)?;
-        (11..100).for_each(|number| a.begin_run(number, u64::from(number)));
-        assert_eq!(a.own.runs.len(), MAX_RUNS);
+        (11..100).for_each(|number| a.begin_incarnation(number, u64::from(number)));
+        assert_eq!(a.own.runs.len(), MAX_INCARNATIONS);
         a.merge(b.histories(), true)?;
         b.merge(a.histories(), true)
     }

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 /// A function that names participants. The default uses the participant's number.
 #[derive(Clone)]
-pub struct Names(Arc<dyn Fn(ParticipantId) -> String + Send + Sync>);
+pub struct ParticipantNames(Arc<dyn Fn(ParticipantId) -> String + Send + Sync>);
 
-impl Names {
+impl ParticipantNames {
     /// Creates the mapping from a function that returns names such as `site "hongkong"`.
     pub fn new(name: impl Fn(ParticipantId) -> String + Send + Sync + 'static) -> Self {
-        Names(Arc::new(name))
+        ParticipantNames(Arc::new(name))
     }
 
     pub(crate) fn of(&self, participant: ParticipantId) -> String {
@@ -21,13 +21,13 @@ impl Names {
     }
 }
 
-impl Default for Names {
+impl Default for ParticipantNames {
     fn default() -> Self {
-        Names::new(|participant| format!("participant {participant}"))
+        ParticipantNames::new(|participant| format!("participant {participant}"))
     }
 }
 
-impl fmt::Debug for Names {
+impl fmt::Debug for ParticipantNames {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Names")
     }

@@ -34,7 +34,7 @@ use std::fmt;
 use std::time::Duration;
 
 /// Maximum number of branches resolved per round at one participant.
-const AT_ONCE: usize = 64;
+const MAX_BRANCHES_PER_ROUND: usize = 64;
 
 /// The scope and timing of recovery.
 #[derive(Clone, Copy, Debug)]
@@ -45,11 +45,11 @@ pub struct Options {
     pub me: Incarnation,
     /// All incarnations with a lower number, of any node, are dead, and the log contains their decisions. Set by the
     /// node that starts a term.
-    pub since: u32,
+    pub first_live_incarnation: u32,
     /// Timeout for a response.
     pub timeout: Duration,
     /// Interval between rounds at a healthy participant.
-    pub sweep: Duration,
+    pub sweep_interval: Duration,
     /// Backoff between rounds at a failing participant.
     pub retry: Backoff,
 }
@@ -57,8 +57,8 @@ pub struct Options {
 impl Options {
     /// Creates options with the default timeouts.
     pub fn new(cluster: ClusterId, me: Incarnation) -> Self {
-        let (timeout, sweep) = (Duration::from_secs(30), Duration::from_secs(60));
-        Options { cluster, me, since: 0, timeout, sweep, retry: Backoff::default() }
+        let (timeout, sweep_interval) = (Duration::from_secs(30), Duration::from_secs(60));
+        Options { cluster, me, first_live_incarnation: 0, timeout, sweep_interval, retry: Backoff::default() }
     }
 }
 
@@ -93,7 +93,7 @@ pub enum Input {
         round: u64,
     },
     /// The response to [`Effect::QueryLedger`].
-    Told {
+    LedgerResult {
         /// The branch that the query was for.
         gid: Gid,
         /// The decision record. `None` is final: the record can no longer be written.
@@ -130,16 +130,16 @@ pub enum Effect {
         round: u64,
     },
     /// Query the ledger named by the branch for the decision. The result must be final, as for
-    /// [`crate::commit::Effect::AskLog`].
-    Ask(Gid),
+    /// [`crate::commit::Effect::QueryLog`].
+    QueryLedger(Gid),
     /// Commit the prepared branch.
     Commit(Gid),
     /// Roll the prepared branch back.
     Abort(Gid),
     /// Report that the decisions of all dead coordinators are applied at the participant, so it may be read.
-    Settled(ParticipantId),
+    Resolved(ParticipantId),
     /// Delete the decision record.
-    Forget(Decision),
+    DeleteDecision(Decision),
 }
 
 /// The action to take for a prepared branch.
@@ -150,7 +150,7 @@ pub enum Verdict {
     /// The transaction has no commit decision and can no longer get one.
     Abort,
     /// The decision must be read from a ledger.
-    Ask,
+    QueryLedger,
     /// The coordinator is alive and responsible for the branch.
     Leave,
 }
@@ -160,16 +160,16 @@ pub enum Verdict {
 pub struct Recovery {
     options: Options,
     sites: BTreeMap<ParticipantId, Site>,
-    decided: BTreeMap<TransactionId, Decided>,
+    decided: BTreeMap<TransactionId, PendingDecision>,
     dead: BTreeMap<NodeId, u32>,
     lost: BTreeSet<Incarnation>,
 }
 
 #[derive(Debug)]
-struct Decided {
+struct PendingDecision {
     decision: Decision,
     /// The participants that may still have the branch, each with the first round whose listing is conclusive.
-    left: BTreeMap<ParticipantId, u64>,
+    remaining: BTreeMap<ParticipantId, u64>,
 }
 
 #[derive(Debug)]
@@ -178,25 +178,25 @@ struct Site {
     round: u64,
     state: State,
     failures: u32,
-    settled: bool,
+    resolved: bool,
     /// True if a coordinator died after this round started, so the round may miss its branches.
     outdated: bool,
     /// True if another round must start immediately after this one.
-    again: bool,
+    rerun: bool,
     /// The branches found by the last round.
     seen: Vec<(Gid, Verdict)>,
 }
 
 #[derive(Debug)]
 enum State {
-    Resting { until: Time },
+    Idle { until: Time },
     Listing { by: Time },
-    Finishing { by: Time, left: BTreeSet<Gid>, end: End },
+    Finishing { by: Time, remaining: BTreeSet<Gid>, end: RoundOutcome },
 }
 
 /// The outcome of a round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum End {
+enum RoundOutcome {
     /// All branches were handled.
     Complete,
     /// More branches remain than one round handles.
@@ -237,32 +237,32 @@ impl Recovery {
             }
             Input::Remove(p) => {
                 self.sites.remove(&p);
-                self.without(&|gid| gid.participant == p, &mut out);
+                self.mark_branches_resolved(&|gid| gid.participant == p, &mut out);
             }
             Input::Sweep(p) => {
                 if let Some(site) = self.sites.get_mut(&p) {
-                    site.hurry(now + self.options.retry.first);
+                    site.expedite(now + self.options.retry.initial_delay);
                 }
             }
             Input::Listed { participant, round, in_doubt, recorded, active } => {
                 if self.is_listing(participant, round) {
-                    self.listed(now, participant, &in_doubt, recorded, &active, &mut out);
+                    self.on_listed(now, participant, &in_doubt, recorded, &active, &mut out);
                 }
             }
             Input::ListFailed { participant, round } => {
                 if self.is_listing(participant, round) {
-                    self.rest(now, participant, End::Failed, &mut out);
+                    self.end_round(now, participant, RoundOutcome::Failed, &mut out);
                 }
             }
-            Input::Told { gid, decision } => self.told(now, gid, decision, &mut out),
+            Input::LedgerResult { gid, decision } => self.on_ledger_result(now, gid, decision, &mut out),
             Input::Finished(gid) => {
-                self.without(&|found| *found == gid, &mut out);
-                self.answered(now, gid, true, &mut out);
+                self.mark_branches_resolved(&|found| *found == gid, &mut out);
+                self.on_branch_response(now, gid, true, &mut out);
             }
-            Input::Failed(gid) => self.answered(now, gid, false, &mut out),
+            Input::Failed(gid) => self.on_branch_response(now, gid, false, &mut out),
             Input::Lost(run) => {
                 self.lost.insert(run);
-                self.sites.values_mut().for_each(|site| site.settled = false);
+                self.sites.values_mut().for_each(|site| site.resolved = false);
             }
             Input::Died { node, through, log } => {
                 self.lost.retain(|run| run.node != node || run.run > through);
@@ -272,9 +272,9 @@ impl Recovery {
                     self.adopt(now, decision, &mut out);
                 }
                 for site in self.sites.values_mut() {
-                    site.settled = false;
+                    site.resolved = false;
                     site.outdated = true;
-                    site.hurry(now);
+                    site.expedite(now);
                 }
             }
             Input::Tick => {}
@@ -300,20 +300,20 @@ impl Recovery {
 
     /// Returns true if the decisions of all dead coordinators are applied at the participant. A participant that was
     /// never added has no such branches.
-    pub fn is_settled(&self, participant: ParticipantId) -> bool {
-        self.sites.get(&participant).is_none_or(|site| site.settled)
+    pub fn is_resolved(&self, participant: ParticipantId) -> bool {
+        self.sites.get(&participant).is_none_or(|site| site.resolved)
     }
 
     /// Returns the verdict for a branch of this cluster. `active` returns true for transactions that are active in this
     /// process.
     pub fn verdict(&self, gid: &Gid, active: impl Fn(TransactionId) -> bool) -> Verdict {
         let transaction = gid.transaction;
-        if !self.is_over(transaction, active) {
+        if !self.is_decision_final(transaction, active) {
             Verdict::Leave
         } else if self.decided.contains_key(&transaction) {
             Verdict::Commit
         } else if gid.ledger.is_some() {
-            Verdict::Ask
+            Verdict::QueryLedger
         } else {
             Verdict::Abort
         }
@@ -321,14 +321,14 @@ impl Recovery {
 
     /// Returns true if the transaction's coordinator has finished or died, so that the decision either exists or never
     /// will.
-    fn is_over(&self, transaction: TransactionId, active: impl Fn(TransactionId) -> bool) -> bool {
+    fn is_decision_final(&self, transaction: TransactionId, active: impl Fn(TransactionId) -> bool) -> bool {
         let Incarnation { node, run } = transaction.coordinator;
         let me = self.options.me;
         if transaction.coordinator == me {
             !active(transaction)
         } else {
             node == me.node && run < me.run
-                || run < self.options.since
+                || run < self.options.first_live_incarnation
                 || self.dead.get(&node).is_some_and(|through| run <= *through)
         }
     }
@@ -338,30 +338,30 @@ impl Recovery {
         if self.decided.contains_key(&decision.transaction) {
             return;
         }
-        let mut left = BTreeMap::new();
+        let mut remaining = BTreeMap::new();
         for p in &decision.prepared {
             let site = self.sites.get_mut(p);
-            left.insert(*p, site.as_ref().map_or(1, |site| site.round + 1));
+            remaining.insert(*p, site.as_ref().map_or(1, |site| site.round + 1));
             if let Some(site) = site {
-                site.hurry(now);
+                site.expedite(now);
             }
         }
-        if left.is_empty() {
-            out.push(Effect::Forget(decision));
+        if remaining.is_empty() {
+            out.push(Effect::DeleteDecision(decision));
         } else {
-            self.decided.insert(decision.transaction, Decided { decision, left });
+            self.decided.insert(decision.transaction, PendingDecision { decision, remaining });
         }
     }
 
     /// Records that the branches matching `is_resolved` are no longer prepared, and deletes the decisions that have no
     /// branches left.
-    fn without(&mut self, gone: &dyn Fn(&Gid) -> bool, out: &mut Vec<Effect>) {
+    fn mark_branches_resolved(&mut self, is_resolved: &dyn Fn(&Gid) -> bool, out: &mut Vec<Effect>) {
         self.decided.retain(|id, decided| {
-            decided.left.retain(|p, _| !gone(&id.branch(*p, decided.decision.ledger)));
-            if decided.left.is_empty() {
-                out.push(Effect::Forget(decided.decision.clone()));
+            decided.remaining.retain(|p, _| !is_resolved(&id.branch(*p, decided.decision.ledger)));
+            if decided.remaining.is_empty() {
+                out.push(Effect::DeleteDecision(decided.decision.clone()));
             }
-            !decided.left.is_empty()
+            !decided.remaining.is_empty()
         });
     }
 
@@ -369,7 +369,7 @@ impl Recovery {
         self.sites.get(&p).is_some_and(|site| site.round == round && matches!(site.state, State::Listing { .. }))
     }
 
-    fn listed(
+    fn on_listed(
         &mut self,
         now: Time,
         p: ParticipantId,
@@ -384,7 +384,7 @@ impl Recovery {
             in_doubt.iter().copied().filter(|gid| gid.participant == p && ours(gid.transaction)).collect();
         let recorded: Vec<Decision> = recorded
             .into_iter()
-            .filter(|d| d.ledger == Some(p) && ours(d.transaction) && self.is_over(d.transaction, is_active))
+            .filter(|d| d.ledger == Some(p) && ours(d.transaction) && self.is_decision_final(d.transaction, is_active))
             .collect();
         for decision in recorded {
             self.adopt(now, decision, out);
@@ -393,30 +393,30 @@ impl Recovery {
         let settled: BTreeSet<TransactionId> = self
             .decided
             .iter()
-            .filter(|(_, decided)| decided.left.get(&p).is_some_and(|first| *first <= round))
+            .filter(|(_, decided)| decided.remaining.get(&p).is_some_and(|first| *first <= round))
             .filter(|(id, decided)| !in_doubt.contains(&id.branch(p, decided.decision.ledger)))
             .map(|(id, _)| *id)
             .collect();
-        self.without(&|gid| gid.participant == p && settled.contains(&gid.transaction), out);
+        self.mark_branches_resolved(&|gid| gid.participant == p && settled.contains(&gid.transaction), out);
 
         let seen: Vec<(Gid, Verdict)> = in_doubt.iter().map(|gid| (*gid, self.verdict(gid, is_active))).collect();
         let mut work = seen.iter().filter(|(_, verdict)| *verdict != Verdict::Leave);
-        let mut left = BTreeSet::new();
-        for (gid, verdict) in work.by_ref().take(AT_ONCE) {
-            left.insert(*gid);
+        let mut remaining = BTreeSet::new();
+        for (gid, verdict) in work.by_ref().take(MAX_BRANCHES_PER_ROUND) {
+            remaining.insert(*gid);
             out.extend(Effect::of(*verdict, *gid));
         }
-        let end = if work.next().is_some() { End::Partial } else { End::Complete };
+        let end = if work.next().is_some() { RoundOutcome::Partial } else { RoundOutcome::Complete };
         let Some(site) = self.sites.get_mut(&p) else { return };
         site.seen = seen;
-        let done = left.is_empty();
-        site.state = State::Finishing { by: now + self.options.timeout, left, end };
+        let done = remaining.is_empty();
+        site.state = State::Finishing { by: now + self.options.timeout, remaining, end };
         if done {
-            self.rest(now, p, end, out);
+            self.end_round(now, p, end, out);
         }
     }
 
-    fn told(&mut self, now: Time, gid: Gid, decision: Option<Decision>, out: &mut Vec<Effect>) {
+    fn on_ledger_result(&mut self, now: Time, gid: Gid, decision: Option<Decision>, out: &mut Vec<Effect>) {
         if !self.is_finishing(gid) {
             return;
         }
@@ -431,56 +431,59 @@ impl Recovery {
 
     fn is_finishing(&self, gid: Gid) -> bool {
         let site = self.sites.get(&gid.participant);
-        site.is_some_and(|site| matches!(&site.state, State::Finishing { left, .. } if left.contains(&gid)))
+        site.is_some_and(|site| matches!(&site.state, State::Finishing { remaining, .. } if remaining.contains(&gid)))
     }
 
-    fn answered(&mut self, now: Time, gid: Gid, ok: bool, out: &mut Vec<Effect>) {
+    fn on_branch_response(&mut self, now: Time, gid: Gid, ok: bool, out: &mut Vec<Effect>) {
         let Some(site) = self.sites.get_mut(&gid.participant) else { return };
-        let State::Finishing { left, end, .. } = &mut site.state else { return };
-        if !left.remove(&gid) {
+        let State::Finishing { remaining, end, .. } = &mut site.state else { return };
+        if !remaining.remove(&gid) {
             return;
         }
         if !ok {
-            *end = End::Failed;
+            *end = RoundOutcome::Failed;
         }
-        let (done, end) = (left.is_empty(), *end);
+        let (done, end) = (remaining.is_empty(), *end);
         if ok {
             site.seen.retain(|(seen, _)| *seen != gid);
         }
         if done {
-            self.rest(now, gid.participant, end, out);
+            self.end_round(now, gid.participant, end, out);
         }
     }
 
     /// Ends a round and schedules the next one.
-    fn rest(&mut self, now: Time, p: ParticipantId, end: End, out: &mut Vec<Effect>) {
-        let Options { sweep, retry, .. } = self.options;
+    fn end_round(&mut self, now: Time, p: ParticipantId, end: RoundOutcome, out: &mut Vec<Effect>) {
+        let Options { sweep_interval, retry, .. } = self.options;
         let Some(site) = self.sites.get_mut(&p) else { return };
-        site.failures = if end == End::Failed { site.failures.saturating_add(1) } else { 0 };
+        site.failures = if end == RoundOutcome::Failed { site.failures.saturating_add(1) } else { 0 };
         let until = match end {
-            End::Failed => now + retry.after(site.failures),
-            End::Complete if !site.again => now + sweep,
-            End::Complete | End::Partial => now,
+            RoundOutcome::Failed => now + retry.after(site.failures),
+            RoundOutcome::Complete if !site.rerun => now + sweep_interval,
+            RoundOutcome::Complete | RoundOutcome::Partial => now,
         };
-        site.state = State::Resting { until };
-        if end == End::Complete && !site.outdated && self.lost.is_empty() && !std::mem::replace(&mut site.settled, true)
+        site.state = State::Idle { until };
+        if end == RoundOutcome::Complete
+            && !site.outdated
+            && self.lost.is_empty()
+            && !std::mem::replace(&mut site.resolved, true)
         {
-            out.push(Effect::Settled(p));
+            out.push(Effect::Resolved(p));
         }
     }
 
     fn tick(&mut self, now: Time, out: &mut Vec<Effect>) {
         let late: Vec<ParticipantId> =
-            self.sites.iter().filter(|(_, site)| site.is_late(now)).map(|(p, _)| *p).collect();
+            self.sites.iter().filter(|(_, site)| site.has_timed_out(now)).map(|(p, _)| *p).collect();
         for p in late {
-            self.rest(now, p, End::Failed, out);
+            self.end_round(now, p, RoundOutcome::Failed, out);
         }
         for (p, site) in &mut self.sites {
-            if let State::Resting { until } = site.state
+            if let State::Idle { until } = site.state
                 && until <= now
             {
                 site.round += 1;
-                site.again = false;
+                site.rerun = false;
                 site.outdated = false;
                 site.state = State::Listing { by: now + self.options.timeout };
                 out.push(Effect::List { participant: *p, round: site.round });
@@ -491,29 +494,29 @@ impl Recovery {
 
 impl Site {
     fn new(now: Time) -> Self {
-        let state = State::Resting { until: now };
-        Site { round: 0, state, failures: 0, settled: false, outdated: false, again: false, seen: vec![] }
+        let state = State::Idle { until: now };
+        Site { round: 0, state, failures: 0, resolved: false, outdated: false, rerun: false, seen: vec![] }
     }
 
     /// Moves the next round forward to `at`, or to the end of the current round. A failing site retains its backoff.
-    fn hurry(&mut self, at: Time) {
+    fn expedite(&mut self, at: Time) {
         match &mut self.state {
-            State::Resting { until } if self.failures == 0 => *until = at.min(*until),
-            State::Resting { .. } => {}
-            State::Listing { .. } | State::Finishing { .. } => self.again = true,
+            State::Idle { until } if self.failures == 0 => *until = at.min(*until),
+            State::Idle { .. } => {}
+            State::Listing { .. } | State::Finishing { .. } => self.rerun = true,
         }
     }
 
-    fn is_late(&self, now: Time) -> bool {
+    fn has_timed_out(&self, now: Time) -> bool {
         match self.state {
-            State::Resting { .. } => false,
+            State::Idle { .. } => false,
             State::Listing { by } | State::Finishing { by, .. } => by <= now,
         }
     }
 
     fn wake_at(&self) -> Time {
         match self.state {
-            State::Resting { until } => until,
+            State::Idle { until } => until,
             State::Listing { by } | State::Finishing { by, .. } => by,
         }
     }
@@ -524,7 +527,7 @@ impl Effect {
         match verdict {
             Verdict::Commit => Some(Effect::Commit(gid)),
             Verdict::Abort => Some(Effect::Abort(gid)),
-            Verdict::Ask => Some(Effect::Ask(gid)),
+            Verdict::QueryLedger => Some(Effect::QueryLedger(gid)),
             Verdict::Leave => None,
         }
     }
@@ -534,11 +537,11 @@ impl fmt::Display for Effect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Effect::List { participant, round } => write!(f, "list {participant} round {round}"),
-            Effect::Ask(gid) => write!(f, "ask about {gid}"),
+            Effect::QueryLedger(gid) => write!(f, "ask about {gid}"),
             Effect::Commit(gid) => write!(f, "commit {gid}"),
             Effect::Abort(gid) => write!(f, "abort {gid}"),
-            Effect::Settled(p) => write!(f, "settled {p}"),
-            Effect::Forget(decision) => write!(f, "forget {}", decision.transaction),
+            Effect::Resolved(p) => write!(f, "settled {p}"),
+            Effect::DeleteDecision(decision) => write!(f, "forget {}", decision.transaction),
         }
     }
 }
@@ -548,7 +551,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_branches_are_finished_some_at_a_time() {
+    fn resolves_many_branches_in_batches() {
         let (now, cluster, p) = (Time(0), ClusterId(1), ParticipantId(4));
         let run = |run| Incarnation { node: NodeId(1), run };
         let (mut recovery, effects) = Recovery::begin(now, Options::new(cluster, run(2)), [p], vec![]);
@@ -560,15 +563,15 @@ mod tests {
             let in_doubt = prepared.iter().copied().collect();
             let (recorded, active) = (vec![], BTreeSet::new());
             let listed = Input::Listed { participant: p, round, in_doubt, recorded, active };
-            let orders = recovery.step(now, listed);
-            assert_eq!(orders.len(), at_once);
-            assert!(!recovery.is_settled(p));
-            for order in orders {
-                let Effect::Abort(gid) = order else { panic!("{order}") };
+            let actions = recovery.step(now, listed);
+            assert_eq!(actions.len(), at_once);
+            assert!(!recovery.is_resolved(p));
+            for action in actions {
+                let Effect::Abort(gid) = action else { panic!("{action}") };
                 assert!(prepared.remove(&gid), "{gid} was aborted twice");
                 recovery.step(now, Input::Finished(gid));
             }
         }
-        assert!(recovery.is_settled(p) && prepared.is_empty());
+        assert!(recovery.is_resolved(p) && prepared.is_empty());
     }
 }

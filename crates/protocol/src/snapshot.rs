@@ -22,7 +22,7 @@
 //! instant. Only the commits of one coordinator are tracked, not those of writers that bypass it.
 
 use crate::gid::TransactionId;
-use crate::names::Names;
+use crate::names::ParticipantNames;
 use crate::time::Time;
 use atoll_model::{Error, ErrorKind, ParticipantId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,16 +35,21 @@ pub struct Options {
     /// The number of optimistic attempts before the reader blocks commits.
     pub attempts: u32,
     /// The maximum time for which one reader blocks commits.
-    pub gate: Duration,
+    pub barrier_timeout: Duration,
     /// The timeout for all attempts together.
     pub timeout: Duration,
     /// Participant names for error messages.
-    pub names: Names,
+    pub names: ParticipantNames,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Options { attempts: 3, gate: Duration::from_secs(5), timeout: Duration::from_secs(30), names: Names::default() }
+        Options {
+            attempts: 3,
+            barrier_timeout: Duration::from_secs(5),
+            timeout: Duration::from_secs(30),
+            names: ParticipantNames::default(),
+        }
     }
 }
 
@@ -64,9 +69,9 @@ pub enum Input {
     /// The commit was acknowledged to its client before it was applied everywhere.
     Overdue(TransactionId),
     /// A failed coordinator may have left a partially applied commit at this participant.
-    Unsettled(ParticipantId),
+    Unresolved(ParticipantId),
     /// Recovery has applied the decisions of all dead coordinators at this participant.
-    Settled(ParticipantId),
+    Resolved(ParticipantId),
     /// A reader requests snapshots of these participants.
     Read(ReaderId, Vec<ParticipantId>),
     /// The reader has taken all its snapshots.
@@ -89,7 +94,7 @@ pub enum Effect {
         /// The attempt number, starting at 1.
         attempt: u32,
         /// True if commits are blocked during this attempt.
-        gated: bool,
+        blocks_commits: bool,
     },
     /// The snapshots are consistent and may be used.
     Use(ReaderId),
@@ -99,13 +104,13 @@ pub enum Effect {
 
 /// The state machine that orders the commits and multi-site reads of one coordinator.
 #[derive(Debug)]
-pub struct Snapshots {
+pub struct SnapshotCoordinator {
     options: Options,
-    unsettled: BTreeSet<ParticipantId>,
+    unresolved: BTreeSet<ParticipantId>,
     commits: BTreeMap<TransactionId, Window>,
     readers: BTreeMap<ReaderId, Reader>,
     /// Ticket counter that puts waiting commits and blocking readers in arrival order.
-    turns: u64,
+    last_ticket: u64,
 }
 
 #[derive(Debug)]
@@ -113,7 +118,7 @@ struct Window {
     participants: BTreeSet<ParticipantId>,
     unapplied: BTreeSet<ParticipantId>,
     /// The commit's ticket, until it is admitted.
-    waits: Option<u64>,
+    ticket: Option<u64>,
     overdue: bool,
 }
 
@@ -123,7 +128,7 @@ struct Reader {
     attempt: u32,
     state: State,
     /// The reader's ticket, once it blocks commits.
-    gate: Option<u64>,
+    barrier_ticket: Option<u64>,
     fails_at: Time,
 }
 
@@ -135,11 +140,11 @@ enum State {
     Opening { torn: bool },
 }
 
-impl Snapshots {
+impl SnapshotCoordinator {
     /// Creates the state machine. `unresolved` lists the participants that recovery has not checked yet.
-    pub fn new(options: Options, unsettled: impl IntoIterator<Item = ParticipantId>) -> Self {
-        let unsettled = unsettled.into_iter().collect();
-        Snapshots { options, unsettled, commits: BTreeMap::new(), readers: BTreeMap::new(), turns: 0 }
+    pub fn new(options: Options, unresolved: impl IntoIterator<Item = ParticipantId>) -> Self {
+        let unresolved = unresolved.into_iter().collect();
+        SnapshotCoordinator { options, unresolved, commits: BTreeMap::new(), readers: BTreeMap::new(), last_ticket: 0 }
     }
 
     /// Processes one input and returns the resulting effects.
@@ -147,9 +152,9 @@ impl Snapshots {
         let mut out = vec![];
         match input {
             Input::Enter(id, participants) => {
-                let waits = Some(self.turn());
+                let ticket = Some(self.next_ticket());
                 let participants: BTreeSet<_> = participants.into_iter().collect();
-                let window = Window { unapplied: participants.clone(), participants, waits, overdue: false };
+                let window = Window { unapplied: participants.clone(), participants, ticket, overdue: false };
                 self.commits.entry(id).or_insert(window);
             }
             Input::Applied(id, p) => {
@@ -167,27 +172,33 @@ impl Snapshots {
                 if let Some(window) = self.commits.get_mut(&id) {
                     window.overdue = true;
                     // The commit was blocked until its deadline. Admit it now, because no later read may miss it.
-                    if window.waits.is_some() {
+                    if window.ticket.is_some() {
                         self.admit(id, &mut out);
                     }
                 }
             }
-            Input::Unsettled(p) => {
-                self.unsettled.insert(p);
+            Input::Unresolved(p) => {
+                self.unresolved.insert(p);
                 for reader in self.readers.values_mut().filter(|reader| reader.participants.contains(&p)) {
                     if let State::Opening { torn } = &mut reader.state {
                         *torn = true;
                     }
                 }
             }
-            Input::Settled(p) => {
-                self.unsettled.remove(&p);
+            Input::Resolved(p) => {
+                self.unresolved.remove(&p);
             }
             Input::Read(id, participants) => {
                 let participants: BTreeSet<_> = participants.into_iter().collect();
                 let state = State::Waiting { windows: self.windows(&participants) };
                 let fails_at = now + self.options.timeout;
-                self.readers.entry(id).or_insert(Reader { participants, attempt: 0, state, gate: None, fails_at });
+                self.readers.entry(id).or_insert(Reader {
+                    participants,
+                    attempt: 0,
+                    state,
+                    barrier_ticket: None,
+                    fails_at,
+                });
             }
             Input::Opened(id) => self.opened(now, id, &mut out),
             Input::Leave(id) => {
@@ -207,19 +218,19 @@ impl Snapshots {
 
     /// Returns true if a read of only this participant can start without waiting.
     pub fn is_clear(&self, participant: ParticipantId) -> bool {
-        !self.unsettled.contains(&participant)
+        !self.unresolved.contains(&participant)
             && !self.commits.values().any(|window| window.overdue && window.unapplied.contains(&participant))
     }
 
-    fn turn(&mut self) -> u64 {
-        self.turns += 1;
-        self.turns
+    fn next_ticket(&mut self) -> u64 {
+        self.last_ticket += 1;
+        self.last_ticket
     }
 
     /// Returns the windows that must close before these participants can be read.
     fn windows(&self, participants: &BTreeSet<ParticipantId>) -> BTreeSet<TransactionId> {
-        let disturbing = self.commits.iter().filter(|(_, window)| window.disturbs(participants));
-        disturbing.map(|(id, _)| *id).collect()
+        let blocking = self.commits.iter().filter(|(_, window)| window.blocks_read(participants));
+        blocking.map(|(id, _)| *id).collect()
     }
 
     fn opened(&mut self, now: Time, id: ReaderId, out: &mut Vec<Effect>) {
@@ -230,19 +241,19 @@ impl Snapshots {
             return;
         }
         let windows = self.windows(participants);
-        self.missed(now, id, windows);
+        self.retry_after_conflict(now, id, windows);
     }
 
     /// Handles a failed attempt: waits for `windows` before retrying, and starts blocking commits after too many
     /// attempts.
-    fn missed(&mut self, now: Time, id: ReaderId, windows: BTreeSet<TransactionId>) {
-        let turn = self.turn();
-        let Options { attempts, gate, .. } = self.options;
+    fn retry_after_conflict(&mut self, now: Time, id: ReaderId, windows: BTreeSet<TransactionId>) {
+        let ticket = self.next_ticket();
+        let Options { attempts, barrier_timeout, .. } = self.options;
         let Some(reader) = self.readers.get_mut(&id) else { return };
         reader.state = State::Waiting { windows };
-        if reader.attempt >= attempts && reader.gate.is_none() {
-            reader.gate = Some(turn);
-            reader.fails_at = reader.fails_at.min(now + gate);
+        if reader.attempt >= attempts && reader.barrier_ticket.is_none() {
+            reader.barrier_ticket = Some(ticket);
+            reader.fails_at = reader.fails_at.min(now + barrier_timeout);
         }
     }
 
@@ -250,15 +261,15 @@ impl Snapshots {
         let late: Vec<ReaderId> = self.readers.iter().filter(|(_, r)| r.fails_at <= now).map(|(id, _)| *id).collect();
         for id in late {
             let Some(reader) = self.readers.remove(&id) else { continue };
-            out.push(Effect::Fail(id, self.reason(&reader)));
+            out.push(Effect::Fail(id, self.timeout_error(&reader)));
         }
     }
 
     /// Builds the error for a reader that timed out.
-    fn reason(&self, reader: &Reader) -> Error {
+    fn timeout_error(&self, reader: &Reader) -> Error {
         let message = if let State::Opening { .. } = reader.state {
             "timed out opening snapshots at the sites".to_string()
-        } else if let Some(p) = reader.participants.intersection(&self.unsettled).next() {
+        } else if let Some(p) = reader.participants.intersection(&self.unresolved).next() {
             format!("{} has in-doubt transactions that are not resolved yet", self.options.names.of(*p))
         } else if let Some(id) = self.windows(&reader.participants).first() {
             format!("timed out waiting for transaction {id} to commit at all sites")
@@ -278,7 +289,7 @@ impl Snapshots {
                 self.admit(id, out);
             }
             let ready: Vec<ReaderId> =
-                self.readers.iter().filter(|(_, reader)| self.is_over(reader)).map(|(id, _)| *id).collect();
+                self.readers.iter().filter(|(_, reader)| self.is_ready(reader)).map(|(id, _)| *id).collect();
             if ready.is_empty() {
                 return;
             }
@@ -289,13 +300,16 @@ impl Snapshots {
     }
 
     fn may_enter(&self, window: &Window) -> bool {
-        let Some(turn) = window.waits else { return false };
-        !self.readers.values().any(|r| r.gate.is_some_and(|gate| gate < turn) && window.overlaps(&r.participants))
+        let Some(ticket) = window.ticket else { return false };
+        !self
+            .readers
+            .values()
+            .any(|r| r.barrier_ticket.is_some_and(|gate| gate < ticket) && window.overlaps(&r.participants))
     }
 
     fn admit(&mut self, id: TransactionId, out: &mut Vec<Effect>) {
         let Some(window) = self.commits.get_mut(&id) else { return };
-        window.waits = None;
+        window.ticket = None;
         for reader in self.readers.values_mut() {
             if let State::Opening { torn } = &mut reader.state {
                 *torn |= window.overlaps(&reader.participants);
@@ -305,19 +319,19 @@ impl Snapshots {
     }
 
     /// Returns true if the reader is waiting and can start its next attempt.
-    fn is_over(&self, reader: &Reader) -> bool {
+    fn is_ready(&self, reader: &Reader) -> bool {
         let State::Waiting { windows } = &reader.state else { return false };
-        let closed = |id: &TransactionId| self.commits.get(id).is_none_or(|w| !w.disturbs(&reader.participants));
+        let closed = |id: &TransactionId| self.commits.get(id).is_none_or(|w| !w.blocks_read(&reader.participants));
         windows.iter().all(closed)
-            && reader.participants.is_disjoint(&self.unsettled)
-            && (reader.gate.is_none() || self.is_quiet(reader))
+            && reader.participants.is_disjoint(&self.unresolved)
+            && (reader.barrier_ticket.is_none() || self.is_quiet(reader))
     }
 
     /// Returns true if no window is open and no earlier commit is waiting, for a reader that blocks commits.
     fn is_quiet(&self, reader: &Reader) -> bool {
-        let before = |turn: u64| reader.gate.is_some_and(|gate| turn < gate);
-        let earlier = |w: &Window| w.waits.is_some_and(before) && w.overlaps(&reader.participants);
-        !self.commits.values().any(|window| window.disturbs(&reader.participants) || earlier(window))
+        let before = |ticket: u64| reader.barrier_ticket.is_some_and(|gate| ticket < gate);
+        let earlier = |w: &Window| w.ticket.is_some_and(before) && w.overlaps(&reader.participants);
+        !self.commits.values().any(|window| window.blocks_read(&reader.participants) || earlier(window))
     }
 
     fn attempt(&mut self, now: Time, id: ReaderId, out: &mut Vec<Effect>) {
@@ -327,10 +341,14 @@ impl Snapshots {
         reader.attempt += 1;
         if windows.is_empty() {
             reader.state = State::Opening { torn: false };
-            out.push(Effect::Open { reader: id, attempt: reader.attempt, gated: reader.gate.is_some() });
+            out.push(Effect::Open {
+                reader: id,
+                attempt: reader.attempt,
+                blocks_commits: reader.barrier_ticket.is_some(),
+            });
         } else {
             // The windows that the reader waited for have closed, but others have opened since.
-            self.missed(now, id, windows);
+            self.retry_after_conflict(now, id, windows);
         }
     }
 }
@@ -343,8 +361,8 @@ impl Window {
 
     /// Returns true if a read that starts now could see part of the commit, or miss it although it was acknowledged to
     /// its client.
-    fn disturbs(&self, participants: &BTreeSet<ParticipantId>) -> bool {
-        self.waits.is_none()
+    fn blocks_read(&self, participants: &BTreeSet<ParticipantId>) -> bool {
+        self.ticket.is_none()
             && !self.unapplied.is_disjoint(participants)
             && (self.overdue || self.overlaps(participants))
     }
@@ -354,8 +372,8 @@ impl fmt::Display for Effect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Effect::Admit(id) => write!(f, "admit {id}"),
-            Effect::Open { reader, attempt, gated } => {
-                write!(f, "open {} attempt {attempt}{}", reader.0, if *gated { " at the gate" } else { "" })
+            Effect::Open { reader, attempt, blocks_commits } => {
+                write!(f, "open {} attempt {attempt}{}", reader.0, if *blocks_commits { " at the gate" } else { "" })
             }
             Effect::Use(reader) => write!(f, "use {}", reader.0),
             Effect::Fail(reader, error) => write!(f, "fail {} {} {error}", reader.0, error.kind().sqlstate()),

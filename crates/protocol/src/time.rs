@@ -38,22 +38,22 @@ impl fmt::Display for Time {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Backoff {
     /// The delay after the first failure.
-    pub first: Duration,
+    pub initial_delay: Duration,
     /// The maximum delay.
-    pub most: Duration,
+    pub max_delay: Duration,
 }
 
 impl Backoff {
     /// Returns the delay after the given number of consecutive failures.
     pub fn after(&self, failures: u32) -> Duration {
         let doubled = 1_u32.checked_shl(failures.saturating_sub(1)).unwrap_or(u32::MAX);
-        self.first.saturating_mul(doubled).min(self.most)
+        self.initial_delay.saturating_mul(doubled).min(self.max_delay)
     }
 }
 
 impl Default for Backoff {
     fn default() -> Self {
-        Backoff { first: Duration::from_millis(100), most: Duration::from_secs(10) }
+        Backoff { initial_delay: Duration::from_millis(100), max_delay: Duration::from_secs(10) }
     }
 }
 
@@ -62,9 +62,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_a_bound() {
+    fn delays_double_up_to_the_limit() {
         let backoff = Backoff::default();
-        let pauses: Vec<u128> = [1, 2, 3, 7, 8, 40, u32::MAX].map(|n| backoff.after(n).as_millis()).into();
-        assert_eq!(pauses, [100, 200, 400, 6400, 10_000, 10_000, 10_000]);
+        let delays: Vec<u128> = [1, 2, 3, 7, 8, 40, u32::MAX].map(|n| backoff.after(n).as_millis()).into();
+        assert_eq!(delays, [100, 200, 400, 6400, 10_000, 10_000, 10_000]);
     }
 }

@@ -10,8 +10,8 @@ mod holders;
 
 use atoll_protocol::election::holder::{Options, Skew};
 use atoll_protocol::election::nomination::Policy;
-use atoll_sim::{Campaign, Explored, Rng, Run, Trace, explore};
-use holders::{Broken, Counts, Faults, Holders};
+use atoll_sim::{Campaign, ExplorationResult, Rng, Run, Trace, explore};
+use holders::{Counts, Faults, HolderSimulation, InjectedBug};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 fn faults(rng: &mut Rng, skew: u64) -> Faults {
@@ -19,19 +19,19 @@ fn faults(rng: &mut Rng, skew: u64) -> Faults {
         nodes: 2 + rng.below(4),
         policy: [Policy::Raft, Policy::Bully, Policy::Seer][rng.below(3)],
         loss: rng.below(300),
-        copies: rng.below(200),
+        duplicates: rng.below(200),
         slow: rng.below(200),
         sleeps: rng.below(30),
         crashes: rng.below(15),
         handovers: rng.below(30),
         stops: rng.below(15),
         skew,
-        broken: Broken::Nothing,
+        bug: InjectedBug::Nothing,
     }
 }
 
 #[test]
-fn everything_goes_wrong() -> Result<(), String> {
+fn survives_all_faults() -> Result<(), String> {
     let test = "survives_all_faults";
     let campaign = Campaign { package: "atoll-protocol", target: "--test election", test, regressions: "", seconds: 3 };
     let run = |Run { seed, trace }: Run| {
@@ -40,12 +40,12 @@ fn everything_goes_wrong() -> Result<(), String> {
         let skew =
             if rng.chance(500) { Skew::new(200_000).expect("a skew of 20% is valid") } else { Options::default().skew };
         let options = Options { skew, ..Options::default() };
-        let mut world =
-            Holders::new(seed, faults(&mut rng, skew.millionths().into()), options, trace == Trace::Printed);
-        world.run();
-        Ok(world.counts)
+        let mut simulation =
+            HolderSimulation::new(seed, faults(&mut rng, skew.millionths().into()), options, trace == Trace::Printed);
+        simulation.run();
+        Ok(simulation.counts)
     };
-    let Explored { total, runs, .. } = explore(campaign, |_: &Counts| true, run)?;
+    let ExplorationResult { total, runs, .. } = explore(campaign, |_: &Counts| true, run)?;
     let happened = [total.epochs, total.renewals, total.begun, total.handed_over, total.done, total.fenced];
     let enough = runs / 2;
     // A small number of runs may happen to contain few faults.
@@ -57,27 +57,27 @@ fn everything_goes_wrong() -> Result<(), String> {
 }
 
 /// Returns true if some run violates an invariant. Used to verify that the checks can fail.
-fn is_found_out(options: Options, change: impl Fn(Faults) -> Faults) -> bool {
+fn is_detected(options: Options, change: impl Fn(Faults) -> Faults) -> bool {
     (0..400).any(|seed| {
         let faults = change(faults(&mut Rng::new(seed ^ 0x5eed), u64::from(Options::default().skew.millionths())));
-        let mut world = Holders::new(seed, faults, options, false);
-        catch_unwind(AssertUnwindSafe(|| world.run())).is_err()
+        let mut simulation = HolderSimulation::new(seed, faults, options, false);
+        catch_unwind(AssertUnwindSafe(|| simulation.run())).is_err()
     })
 }
 
 #[test]
-fn clocks_beyond_the_bound_are_found_out() {
-    assert!(is_found_out(Options::default(), |faults| Faults { skew: 100_000, ..faults }));
+fn detects_clock_skew_beyond_the_bound() {
+    assert!(is_detected(Options::default(), |faults| Faults { skew: 100_000, ..faults }));
 }
 
 #[test]
-fn a_register_that_does_not_compare_is_found_out() {
-    assert!(is_found_out(Options::default(), |faults| Faults { broken: Broken::Register, ..faults }));
+fn detects_register_without_compare_and_set() {
+    assert!(is_detected(Options::default(), |faults| Faults { bug: InjectedBug::Register, ..faults }));
 }
 
 #[test]
-fn missing_fences_are_found_out() {
-    assert!(is_found_out(Options::default(), |faults| Faults { broken: Broken::Fences, ..faults }));
+fn detects_missing_fences() {
+    assert!(is_detected(Options::default(), |faults| Faults { bug: InjectedBug::Fences, ..faults }));
 }
 
 impl std::ops::AddAssign for Counts {

@@ -15,51 +15,51 @@
 
 mod world;
 
-use atoll_sim::{Campaign, Explored, Rng, Run, Trace, explore};
-use world::{Counts, Faults, World};
+use atoll_sim::{Campaign, ExplorationResult, Rng, Run, Trace, explore};
+use world::{CommitSimulation, Counts, Faults};
 
 /// Runs one simulation per seed, with faults generated from the seed, until the time budget is used.
-fn run(test: &str, faults: impl Fn(&mut Rng) -> Faults) -> Result<Explored<Counts>, String> {
+fn run(test: &str, faults: impl Fn(&mut Rng) -> Faults) -> Result<ExplorationResult<Counts>, String> {
     let campaign =
         Campaign { package: "atoll-protocol", target: "--test exploration", test, regressions: "", seconds: 3 };
     explore(
         campaign,
         |_| true,
         |Run { seed, trace }| {
-            let mut world = World::new(seed, faults(&mut Rng::new(seed)), trace == Trace::Printed);
-            world.run();
-            Ok(world.counts)
+            let mut simulation = CommitSimulation::new(seed, faults(&mut Rng::new(seed)), trace == Trace::Printed);
+            simulation.run();
+            Ok(simulation.counts)
         },
     )
 }
 
 #[test]
-fn everything_goes_wrong() -> Result<(), String> {
+fn survives_all_faults() -> Result<(), String> {
     let explored = run("survives_all_faults", |rng| Faults {
         loss: rng.below(150),
-        copies: rng.below(100),
-        refusals: rng.below(150),
+        duplicates: rng.below(100),
+        rejections: rng.below(150),
         crashes: rng.below(40),
-        haste: rng.chance(500),
+        early_timeouts: rng.chance(500),
         ..Faults::default()
     })?;
-    worth_it(&explored, true);
+    assert_enough_activity(&explored, true);
     Ok(())
 }
 
 #[test]
-fn two_nodes_of_which_one_may_die_for_good() -> Result<(), String> {
+fn survives_permanent_loss_of_one_of_two_nodes() -> Result<(), String> {
     let explored = run("survives_permanent_loss_of_one_of_two_nodes", |rng| Faults {
         loss: rng.below(100),
-        copies: rng.below(100),
-        refusals: rng.below(100),
+        duplicates: rng.below(100),
+        rejections: rng.below(100),
         crashes: rng.below(40),
-        haste: rng.chance(500),
+        early_timeouts: rng.chance(500),
         two_nodes: true,
-        mortal: rng.chance(500),
+        permanent_crash: rng.chance(500),
         ..Faults::default()
     })?;
-    worth_it(&explored, false);
+    assert_enough_activity(&explored, false);
     Ok(())
 }
 
@@ -67,25 +67,25 @@ fn two_nodes_of_which_one_may_die_for_good() -> Result<(), String> {
 #[test]
 fn one_crash_at_every_step() -> Result<(), String> {
     let explored = run("one_crash_at_every_step", |rng| {
-        let whom = rng.below(5).checked_sub(1);
-        Faults { crash_at: Some((rng.below(250), whom)), ..Faults::default() }
+        let victim = rng.below(5).checked_sub(1);
+        Faults { crash_at: Some((rng.below(250), victim)), ..Faults::default() }
     })?;
-    worth_it(&explored, true);
+    assert_enough_activity(&explored, true);
     Ok(())
 }
 
 /// Runs many concurrent reads and commits without faults.
 #[test]
-fn nothing_goes_wrong() -> Result<(), String> {
+fn commits_everything_without_faults() -> Result<(), String> {
     let explored = run("commits_everything_without_faults", |_| Faults::default())?;
-    worth_it(&explored, true);
+    assert_enough_activity(&explored, true);
     let total = explored.total;
     assert_eq!((total.aborted, total.crashes), (0, 0), "aborts or crashes without injected faults: {total:?}");
     Ok(())
 }
 
 /// Asserts that the runs had enough activity to be meaningful.
-fn worth_it(explored: &Explored<Counts>, reads: bool) {
+fn assert_enough_activity(explored: &ExplorationResult<Counts>, reads: bool) {
     let runs = explored.runs as usize;
     let is_enough = |count: usize| explored.is_replay || count >= runs;
     assert!(is_enough(explored.total.committed), "{explored:?}");

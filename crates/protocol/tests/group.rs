@@ -14,13 +14,13 @@
 
 mod replicas;
 
-use atoll_sim::{Campaign, Explored, Rng, Run, Trace, explore};
-use replicas::{Broken, Counts, Faults, World};
+use atoll_sim::{Campaign, ExplorationResult, Rng, Run, Trace, explore};
+use replicas::{Counts, Faults, GroupSimulation, InjectedBug};
 
 /// Generates the faults for a seed. Each kind is disabled in some runs, so that the other kinds reach deeper states.
 fn faults(seed: u64) -> Faults {
     let mut rng = Rng::new(seed ^ 0x5eed);
-    let mut up_to = |most: usize| if rng.chance(250) { 0 } else { rng.below(most + 1) };
+    let mut up_to = |max: usize| if rng.chance(250) { 0 } else { rng.below(max + 1) };
     Faults {
         loss: up_to(100),
         cuts: up_to(20),
@@ -30,79 +30,90 @@ fn faults(seed: u64) -> Faults {
         expiries: up_to(50),
         epochs: 1 + up_to(15),
         changes: up_to(600),
-        broken: Broken::Nothing,
+        bug: InjectedBug::Nothing,
     }
 }
 
 #[test]
-fn everything_goes_wrong() -> Result<(), String> {
+fn survives_all_faults() -> Result<(), String> {
     let test = "survives_all_faults";
     let campaign = Campaign { package: "atoll-protocol", target: "--test group", test, regressions: "", seconds: 3 };
     let run = |Run { seed, trace }: Run| {
-        let mut world = World::new(seed, faults(seed), trace == Trace::Printed);
-        world.suffer()?;
-        world.settle()
+        let mut simulation = GroupSimulation::new(seed, faults(seed), trace == Trace::Printed);
+        simulation.run_with_faults()?;
+        simulation.converge()
     };
-    let Explored { total, runs, is_replay } = explore(campaign, |total: &Counts| total.runs >= 1000, run)?;
-    let Counts { committed, fenced, trimmed, wiped, differed, given_up, admitted, rules, closed, .. } = total;
-    let happened = [committed, fenced, trimmed, wiped, differed, given_up, admitted, rules];
+    let ExplorationResult { total, runs, is_replay } = explore(campaign, |total: &Counts| total.runs >= 1000, run)?;
+    let Counts {
+        committed,
+        fenced,
+        trimmed,
+        wiped,
+        diverged,
+        voters_rebuilt,
+        admitted,
+        config_changes,
+        quorum_lost,
+        ..
+    } = total;
+    let happened = [committed, fenced, trimmed, wiped, diverged, voters_rebuilt, admitted, config_changes];
     assert!(
         is_replay || happened.iter().all(|count| *count >= runs / 4),
         "too little activity in {runs} runs: {total:?}"
     );
-    assert!(closed <= runs / 50, "too many groups are left without a quorum in {runs} runs: {total:?}");
+    assert!(quorum_lost <= runs / 50, "too many groups are left without a quorum in {runs} runs: {total:?}");
     Ok(())
 }
 
 /// Asserts that some run detects the injected bug with the `expected` message. This verifies that the checks can fail.
 #[track_caller]
-fn assert_found_out(broken: Broken, wrong: &str) {
+fn assert_detected(bug: InjectedBug, expected: &str) {
     let finds = |seed: &u64| {
-        let outcome = World::new(*seed, Faults { broken, ..faults(*seed) }, false).suffer();
-        outcome.is_err_and(|found| found.contains(wrong))
+        let outcome = GroupSimulation::new(*seed, Faults { bug, ..faults(*seed) }, false).run_with_faults();
+        outcome.is_err_and(|found| found.contains(expected))
     };
-    let seed = (0..5000).find(finds).unwrap_or_else(|| panic!("no run with {broken:?} reported \"{wrong}\""));
-    println!("{broken:?}: seed {seed}");
+    let seed = (0..5000).find(finds).unwrap_or_else(|| panic!("no run with {bug:?} reported \"{expected}\""));
+    println!("{bug:?}: seed {seed}");
 }
 
-const LOST: &str = "a committed batch is lost";
+const LOST_BATCH_MESSAGE: &str = "a committed batch is lost";
 
 #[test]
-fn counting_batches_of_older_epochs_is_found_out() {
-    assert_found_out(Broken::OlderEpochsCounted, LOST);
-}
-
-#[test]
-fn sealing_one_member_less_is_found_out() {
-    assert_found_out(Broken::SealTooSmall, LOST);
+fn detects_counting_batches_of_older_epochs() {
+    assert_detected(InjectedBug::OlderEpochsCounted, LOST_BATCH_MESSAGE);
 }
 
 #[test]
-fn acknowledging_what_is_not_durable_is_found_out() {
-    assert_found_out(Broken::AcknowledgedEarly, LOST);
+fn detects_too_small_seal_quorum() {
+    assert_detected(InjectedBug::SealTooSmall, LOST_BATCH_MESSAGE);
 }
 
 #[test]
-fn aligning_by_index_alone_is_found_out() {
-    assert_found_out(Broken::AlignedByIndex, "logs do not match");
+fn detects_acknowledgement_before_flush() {
+    assert_detected(InjectedBug::AcknowledgedEarly, LOST_BATCH_MESSAGE);
 }
 
 #[test]
-fn counting_a_learner_is_found_out() {
-    assert_found_out(Broken::LearnerCounted, LOST);
+fn detects_alignment_by_index_only() {
+    assert_detected(InjectedBug::AlignedByIndex, "logs do not match");
 }
 
 #[test]
-fn counting_a_blank_member_is_found_out() {
-    assert_found_out(Broken::BlankCounted, LOST);
+fn detects_counting_a_learner() {
+    assert_detected(InjectedBug::LearnerCounted, LOST_BATCH_MESSAGE);
 }
 
 #[test]
-fn storing_a_rule_without_the_joint_phase_is_found_out() {
-    assert_found_out(Broken::NoJointPhase, LOST);
+fn detects_counting_a_blank_member() {
+    assert_detected(InjectedBug::BlankCounted, LOST_BATCH_MESSAGE);
 }
 
 #[test]
-fn accepting_an_older_epoch_is_found_out() {
-    assert_found_out(Broken::OlderEpochAccepted, "breaks its promise");
+fn detects_config_change_without_joint_phase() {
+    assert_detected(InjectedBug::NoJointPhase, LOST_BATCH_MESSAGE);
+}
+
+#[test]
+fn detects_accepting_an_older_epoch() {
+    assert_detected(InjectedBug::OlderEpochAccepted, "breaks its promise");
 }

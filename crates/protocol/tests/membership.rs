@@ -3,7 +3,7 @@
 //!
 //! Checked at every step: a node's claims about its peers only increase, an incarnation that has left never returns,
 //! and message sizes are bounded. After the faults stop, every live node must have the correct state for all nodes
-//! within [`Options::agreement`].
+//! within [`Options::convergence_time`].
 //!
 //! See [`explore`] for how to replay a run.
 
@@ -11,7 +11,7 @@ mod cluster;
 
 use atoll_model::NodeId;
 use atoll_protocol::membership::{Options, State};
-use atoll_sim::{Campaign, Explored, Rng, Run, Trace, explore};
+use atoll_sim::{Campaign, ExplorationResult, Rng, Run, Trace, explore};
 use cluster::{Cluster, Counts, Faults, Size};
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ fn quick() -> Result<Options, Box<dyn std::error::Error>> {
     Ok(Options::new(Duration::from_secs(1), Duration::from_secs(3))?)
 }
 
-fn run(test: &str, make: impl Fn(&mut Rng) -> (Size, Faults)) -> Result<Explored<Counts>, String> {
+fn run(test: &str, make: impl Fn(&mut Rng) -> (Size, Faults)) -> Result<ExplorationResult<Counts>, String> {
     let campaign =
         Campaign { package: "atoll-protocol", target: "--test membership", test, regressions: "", seconds: 3 };
     explore(
@@ -37,13 +37,13 @@ fn run(test: &str, make: impl Fn(&mut Rng) -> (Size, Faults)) -> Result<Explored
 }
 
 #[test]
-fn everything_goes_wrong() -> TestResult {
+fn survives_all_faults() -> TestResult {
     let options = quick()?;
-    let Explored { total, runs, .. } = run("survives_all_faults", |rng| {
+    let ExplorationResult { total, runs, .. } = run("survives_all_faults", |rng| {
         let size = Size { nodes: 3 + rng.below(5), options, seconds: 60 + rng.below(120) as u64 };
         let faults = Faults {
             loss: rng.below(300),
-            copies: rng.below(100),
+            duplicates: rng.below(100),
             slow: rng.below(50),
             sleeps: rng.below(20),
             crashes: rng.below(20),
@@ -70,8 +70,8 @@ fn everything_goes_wrong() -> TestResult {
 #[test]
 fn a_tenth_of_the_messages_is_lost() -> TestResult {
     let size = Size { nodes: 5, options: Options::default(), seconds: 3600 };
-    let faults = Faults { loss: 100, copies: 20, skew: 100, ..Faults::default() };
-    let Explored { total, runs, .. } = run("a_tenth_of_the_messages_is_lost", |_| (size, faults))?;
+    let faults = Faults { loss: 100, duplicates: 20, skew: 100, ..Faults::default() };
+    let ExplorationResult { total, runs, .. } = run("a_tenth_of_the_messages_is_lost", |_| (size, faults))?;
     let hours = runs as f64 * size.nodes as f64;
     println!(
         "wrongly suspected: {:.2} per node and hour, down: {}",
@@ -85,14 +85,14 @@ fn a_tenth_of_the_messages_is_lost() -> TestResult {
 
 /// A node that resumes after a pause does not suspect its peers because of the heartbeats that it missed.
 #[test]
-fn one_node_sleeps_again_and_again() -> TestResult {
+fn paused_node_does_not_suspect_its_peers() -> TestResult {
     let options = quick()?;
-    let Explored { total, .. } = run("paused_node_does_not_suspect_its_peers", |rng| {
+    let ExplorationResult { total, .. } = run("paused_node_does_not_suspect_its_peers", |rng| {
         let size = Size { nodes: 2 + rng.below(4), options, seconds: 600 };
         (size, Faults { sleeps: 50, sleeper: Some(rng.below(size.nodes)), ..Faults::default() })
     })?;
     assert!(total.pauses > 0 && total.wrongly_down > 0, "{total:?}");
-    assert_eq!(total.of_the_wakeful, 0, "{total:?}");
+    assert_eq!(total.false_positives_without_pause, 0, "{total:?}");
     Ok(())
 }
 
@@ -100,7 +100,7 @@ fn one_node_sleeps_again_and_again() -> TestResult {
 #[test]
 fn one_path_is_cut_in_one_direction() -> TestResult {
     let options = quick()?;
-    let Explored { total, .. } = run("one_path_is_cut_in_one_direction", |rng| {
+    let ExplorationResult { total, .. } = run("one_path_is_cut_in_one_direction", |rng| {
         let size = Size { nodes: 3 + rng.below(4), options, seconds: 300 };
         let from = rng.below(size.nodes);
         let to = (from + 1 + rng.below(size.nodes - 1)) % size.nodes;
@@ -116,13 +116,13 @@ fn a_killed_process_is_down_everywhere_within_two_seconds() {
     for seed in 0..50 {
         let size = Size { nodes: 5, options: Options::default(), seconds: 0 };
         let mut cluster = Cluster::new(seed, size, Faults { refusing: true, ..Faults::default() }, false);
-        cluster.pass(20_000 + seed * 137);
+        cluster.advance(20_000 + seed * 137);
         let node = (seed % 5) as usize;
-        let whom = NodeId(node as u16 + 1);
-        assert_eq!(cluster.beliefs(whom), [Some((1, State::Alive))].into());
+        let victim = NodeId(node as u16 + 1);
+        assert_eq!(cluster.observed_states(victim), [Some((1, State::Alive))].into());
         cluster.crash(node);
-        cluster.pass(2000);
-        assert_eq!(cluster.beliefs(whom), [Some((1, State::Down))].into(), "seed {seed}");
+        cluster.advance(2000);
+        assert_eq!(cluster.observed_states(victim), [Some((1, State::Down))].into(), "seed {seed}");
     }
 }
 
@@ -142,7 +142,7 @@ impl std::ops::AddAssign for Counts {
         self.messages += other.messages;
         self.wrongly_suspected += other.wrongly_suspected;
         self.wrongly_down += other.wrongly_down;
-        self.of_the_wakeful += other.of_the_wakeful;
+        self.false_positives_without_pause += other.false_positives_without_pause;
         self.refuted += other.refuted;
         self.rightly_down += other.rightly_down;
         self.left += other.left;

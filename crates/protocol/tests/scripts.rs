@@ -16,25 +16,25 @@ use std::path::{Path, PathBuf};
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 #[test]
-fn machines_do_what_the_scripts_say() -> TestResult {
+fn state_machines_match_golden_scripts() -> TestResult {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let mut files: Vec<PathBuf> =
         fs::read_dir(&folder)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<_>>()?;
     files.sort();
     assert!(!files.is_empty(), "no scripts in {}", folder.display());
     let update = std::env::var_os("UPDATE").is_some();
-    let mut wrong = String::new();
+    let mut diffs = String::new();
     for path in files {
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        let written = fs::read_to_string(&path)?;
-        let played = play(&name, &written).map_err(|e| format!("{}: {e}", path.display()))?;
+        let expected = fs::read_to_string(&path)?;
+        let actual = play(&name, &expected).map_err(|e| format!("{}: {e}", path.display()))?;
         if update {
-            fs::write(&path, played)?;
-        } else if played != written {
-            difference(&path, &written, &played, &mut wrong)?;
+            fs::write(&path, actual)?;
+        } else if actual != expected {
+            difference(&path, &expected, &actual, &mut diffs)?;
         }
     }
-    if wrong.is_empty() { Ok(()) } else { Err(format!("{wrong}\nUPDATE=1 rewrites the scripts").into()) }
+    if diffs.is_empty() { Ok(()) } else { Err(format!("{diffs}\nUPDATE=1 rewrites the scripts").into()) }
 }
 
 /// Runs a script and returns its text with the actual output.
@@ -65,16 +65,16 @@ fn play(name: &str, text: &str) -> Result<String, String> {
 }
 
 /// Writes the first difference between the expected and actual text to `out`, with context.
-fn difference(path: &Path, written: &str, played: &str, out: &mut String) -> std::fmt::Result {
-    let (written, played): (Vec<&str>, Vec<&str>) = (written.lines().collect(), played.lines().collect());
-    let same = written.iter().zip(&played).take_while(|(w, p)| w == p).count();
+fn difference(path: &Path, expected: &str, actual: &str, out: &mut String) -> std::fmt::Result {
+    let (expected, actual): (Vec<&str>, Vec<&str>) = (expected.lines().collect(), actual.lines().collect());
+    let same = expected.iter().zip(&actual).take_while(|(w, p)| w == p).count();
     writeln!(out, "{}:{}", path.display(), same + 1)?;
-    for line in &written[same.saturating_sub(4)..same] {
+    for line in &expected[same.saturating_sub(4)..same] {
         writeln!(out, "      {line}")?;
     }
-    for (what, lines) in [("script ", &written), ("machine", &played)] {
+    for (label, lines) in [("script ", &expected), ("machine", &actual)] {
         for line in lines.iter().skip(same).take(4) {
-            writeln!(out, "{what} {line}")?;
+            writeln!(out, "{label} {line}")?;
         }
     }
     Ok(())

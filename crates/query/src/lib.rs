@@ -6,8 +6,8 @@
 //! row images with DataFusion and writes them in a transaction. All other statements change the catalog.
 
 mod broker;
-mod carried;
 mod clock;
+mod config_extension;
 mod ddl;
 mod dml;
 mod expressions;

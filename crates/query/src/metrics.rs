@@ -9,7 +9,7 @@ const NAME: &str = "atoll_statement_fragments_total";
 const CLASSES: [(usize, &str); 5] = [(0, "0"), (1, "1"), (4, "2-4"), (16, "5-16"), (usize::MAX, "17+")];
 
 /// Counts a statement that accessed `fragments` fragments.
-pub(crate) fn statement_over(fragments: usize) {
+pub(crate) fn record_statement(fragments: usize) {
     static COUNTERS: OnceLock<[Counter; CLASSES.len()]> = OnceLock::new();
     // Initialize lazily, because the recorder is installed by the time the first statement runs.
     let counters = COUNTERS.get_or_init(|| {
@@ -22,7 +22,7 @@ pub(crate) fn statement_over(fragments: usize) {
 }
 
 /// Counts an execution of a small plan.
-pub(crate) fn small_plan(answered: bool) {
+pub(crate) fn record_small_plan(answered: bool) {
     const NAME: &str = "atoll_small_plans_total";
     static COUNTERS: OnceLock<[Counter; 2]> = OnceLock::new();
     let counters = COUNTERS.get_or_init(|| {

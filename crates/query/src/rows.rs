@@ -22,7 +22,7 @@ use std::sync::Arc;
 pub(crate) fn from_batch(batch: &RecordBatch, types: &[SqlType]) -> Result<Vec<Row>> {
     let mut rows: Vec<Row> = (0..batch.num_rows()).map(|_| Vec::with_capacity(types.len())).collect();
     for (column, ty) in batch.columns().iter().zip(types) {
-        let column = as_carried(column, ty)?;
+        let column = cast_to_sql_type(column, ty)?;
         for (at, row) in rows.iter_mut().enumerate() {
             row.push(read(&column, at, ty)?);
         }
@@ -40,21 +40,21 @@ pub(crate) fn number(n: u64) -> Value {
 /// # Errors
 /// `CannotCoerce`.
 pub(crate) fn value_at(array: &ArrayRef, at: usize, ty: &SqlType) -> Result<Value> {
-    read(&as_carried(array, ty)?, at, ty)
+    read(&cast_to_sql_type(array, ty)?, at, ty)
 }
 
 /// Casts an array to the Arrow type that represents a SQL type.
 ///
 /// # Errors
 /// `CannotCoerce`.
-pub(crate) fn as_carried(column: &ArrayRef, ty: &SqlType) -> Result<ArrayRef> {
-    let wanted = ty.arrow();
-    if *column.data_type() == wanted || matches!(ty, SqlType::Array(_)) {
+pub(crate) fn cast_to_sql_type(column: &ArrayRef, ty: &SqlType) -> Result<ArrayRef> {
+    let target = ty.arrow();
+    if *column.data_type() == target || matches!(ty, SqlType::Array(_)) {
         return Ok(column.clone());
     }
     // `safe` would turn values that cannot be cast into NULL.
     let options = CastOptions { safe: false, ..CastOptions::default() };
-    cast_with_options(column, &wanted, &options)
+    cast_with_options(column, &target, &options)
         .map_err(|e| Error::new(ErrorKind::CannotCoerce, format!("cannot read {} as {ty}: {e}", column.data_type())))
 }
 
@@ -65,7 +65,7 @@ fn read(array: &ArrayRef, at: usize, ty: &SqlType) -> Result<Value> {
             let list = array.as_list_opt::<i32>().ok_or_else(|| {
                 Error::new(ErrorKind::CannotCoerce, format!("cannot read {} as {ty}", array.data_type()))
             })?;
-            let items = as_carried(&list.value(at), item)?;
+            let items = cast_to_sql_type(&list.value(at), item)?;
             Ok(Value::Array((0..items.len()).map(|i| read(&items, i, item)).collect::<Result<_>>()?))
         }
         _ => atoll_ports::rows::value_at(array, at, ty),
@@ -81,7 +81,7 @@ pub(crate) fn schema_of<'a>(columns: impl IntoIterator<Item = (&'a str, &'a SqlT
 ///
 /// # Errors
 /// `Internal` if two columns have the same name.
-pub(crate) fn under_name(relation: &str, schema: &Schema) -> Result<DFSchema> {
+pub(crate) fn qualified_schema(relation: &str, schema: &Schema) -> Result<DFSchema> {
     DFSchema::try_from_qualified_schema(TableReference::bare(relation), schema).map_err(crate::read::map_error)
 }
 

@@ -2,9 +2,9 @@
 
 mod world;
 
-use world::{Client, TestResult, World};
+use world::{Client, TestResult, TestServer};
 
-async fn with_sites(world: &World) -> Result<Client, Box<dyn std::error::Error>> {
+async fn with_sites(world: &TestServer) -> Result<Client, Box<dyn std::error::Error>> {
     let mut c = world.session("atoll").await?;
     c.run("CREATE SITE a; CREATE SITE b; CREATE SITE c; CREATE SITE d").await?;
     c.run("CREATE SITE g ENGINE quorum OPTIONS (members 'a, b, c')").await?;
@@ -12,8 +12,8 @@ async fn with_sites(world: &World) -> Result<Client, Box<dyn std::error::Error>>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn groups_are_made_used_and_shown() -> TestResult {
-    let world = World::new().await?;
+async fn creates_uses_and_lists_groups() -> TestResult {
+    let world = TestServer::new().await?;
     let mut c = with_sites(&world).await?;
     c.run("CREATE TABLE t (id int PRIMARY KEY) TABLESPACE g").await?;
     c.run(
@@ -43,13 +43,13 @@ async fn groups_are_made_used_and_shown() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replication_is_obeyed_or_refused() -> TestResult {
-    let world = World::new().await?;
+async fn replication_options_are_applied_or_rejected() -> TestResult {
+    let world = TestServer::new().await?;
     let mut c = with_sites(&world).await?;
     c.run("CREATE TABLE plain (id int PRIMARY KEY) PARTITION BY LIST (id)").await?;
     c.run("CREATE TABLE agreed (id int PRIMARY KEY) PARTITION BY LIST (id) WITH (sites = 'g', replication = 'quorum')")
         .await?;
-    for refused in [
+    for invalid in [
         "(id int) WITH (replication = 'quorum', replicas = 1)",
         "(id int) WITH (replication = 'quorum', replicas = 2)",
         "(id int) WITH (replication = 'quorum', sites = 'a, b')",
@@ -64,7 +64,7 @@ async fn replication_is_obeyed_or_refused() -> TestResult {
         "PARTITION OF agreed DEFAULT WITH (replication = 'all')",
         "PARTITION OF agreed DEFAULT WITH (failures = 1)",
     ] {
-        assert_eq!(c.refused(&format!("CREATE TABLE x {refused}")).await, "22023", "{refused}");
+        assert_eq!(c.error_sqlstate(&format!("CREATE TABLE x {invalid}")).await, "22023", "{invalid}");
     }
     c.run("CREATE TABLE p1 PARTITION OF plain FOR VALUES IN (1) WITH (sites = 'g', replication = 'quorum')").await?;
     c.run("CREATE TABLE p2 PARTITION OF plain FOR VALUES IN (2) WITH (sites = 'a, b', replication = 'all')").await?;

@@ -8,9 +8,9 @@ mod world;
 
 use server::Server;
 use std::time::{Duration, Instant};
-use world::{Client, TestResult, World};
+use world::{Client, TestResult, TestServer};
 
-async fn until(client: &mut Client, sql: &str, expected: &[&str]) -> TestResult {
+async fn wait_for_rows(client: &mut Client, sql: &str, expected: &[&str]) -> TestResult {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
         let rows = client.run(sql).await?;
@@ -26,8 +26,8 @@ async fn until(client: &mut Client, sql: &str, expected: &[&str]) -> TestResult 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fragments_move_in_sql() -> TestResult {
-    let world = World::new().await?;
+async fn moves_fragments_with_sql() -> TestResult {
+    let world = TestServer::new().await?;
     let mut c = world.session("atoll").await?;
     c.run(
         "CREATE SITE a; CREATE SITE b; CREATE ROLE guest LOGIN;
@@ -48,24 +48,28 @@ async fn fragments_move_in_sql() -> TestResult {
         ["users users_x b done 1500"]
     );
     c.run("MOVE FRAGMENT t_0 OF t TO b WITH (wait = false)").await?;
-    until(&mut c, "SELECT fragment, site FROM atoll.replicas WHERE table_name = 't' ORDER BY 1", &["t_0 b", "t_1 b"])
-        .await?;
+    wait_for_rows(
+        &mut c,
+        "SELECT fragment, site FROM atoll.replicas WHERE table_name = 't' ORDER BY 1",
+        &["t_0 b", "t_1 b"],
+    )
+    .await?;
 
-    assert_eq!(c.refused("MOVE FRAGMENT users_x TO b").await, "55000");
-    assert_eq!(c.refused("MOVE FRAGMENT users_x TO elsewhere").await, "42704");
-    assert_eq!(c.refused("MOVE FRAGMENT nothing TO a").await, "42P01");
-    assert_eq!(c.refused("CANCEL MOVE OF FRAGMENT users_x").await, "55000");
-    assert_eq!(c.refused("BEGIN; MOVE FRAGMENT users_x TO a").await, "25001");
+    assert_eq!(c.error_sqlstate("MOVE FRAGMENT users_x TO b").await, "55000");
+    assert_eq!(c.error_sqlstate("MOVE FRAGMENT users_x TO elsewhere").await, "42704");
+    assert_eq!(c.error_sqlstate("MOVE FRAGMENT nothing TO a").await, "42P01");
+    assert_eq!(c.error_sqlstate("CANCEL MOVE OF FRAGMENT users_x").await, "55000");
+    assert_eq!(c.error_sqlstate("BEGIN; MOVE FRAGMENT users_x TO a").await, "25001");
     c.run("ROLLBACK").await?;
-    assert_eq!(world.session("guest").await?.refused("MOVE FRAGMENT users_x TO a").await, "42501");
+    assert_eq!(world.session("guest").await?.error_sqlstate("MOVE FRAGMENT users_x TO a").await, "42501");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_go_on_while_a_copy_is_down() -> TestResult {
+async fn writes_continue_while_a_replica_is_down() -> TestResult {
     let mut server = Server::start().await?;
     let database = server.database().await?;
-    let world = World::new().await?;
+    let world = TestServer::new().await?;
     let mut c = world.session("atoll").await?;
     let site = format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", server.url(&database));
     c.run(&site).await?;
@@ -89,12 +93,12 @@ async fn writes_go_on_while_a_copy_is_down() -> TestResult {
     assert_eq!(c.run("INSERT INTO t SELECT -g, g FROM generate_series(1, 200) g").await?, ["INSERT 0 200"]);
     let whole = "SELECT count(*), sum(id), sum(n) FROM t";
     let expected = c.run(whole).await?;
-    assert_eq!(c.refused("INSERT INTO strict VALUES (1)").await, "08006");
-    assert_eq!(c.refused("ALTER TABLE t ADD COLUMN x int").await, "55000");
-    assert_eq!(c.refused("TRUNCATE t").await, "55000");
+    assert_eq!(c.error_sqlstate("INSERT INTO strict VALUES (1)").await, "08006");
+    assert_eq!(c.error_sqlstate("ALTER TABLE t ADD COLUMN x int").await, "55000");
+    assert_eq!(c.error_sqlstate("TRUNCATE t").await, "55000");
     server.start_again().await?;
     let states = "SELECT site, state FROM atoll.replicas WHERE table_name = 't' ORDER BY 1";
-    until(&mut c, states, &["a serving", "pg serving"]).await?;
+    wait_for_rows(&mut c, states, &["a serving", "pg serving"]).await?;
     for _ in 0..4 {
         // Repeat the query, so that both replicas are read.
         assert_eq!(c.run(whole).await?, expected);
@@ -102,25 +106,25 @@ async fn writes_go_on_while_a_copy_is_down() -> TestResult {
     assert_eq!(c.run("INSERT INTO strict VALUES (1)").await?, ["INSERT 0 1"]);
     c.run("ALTER TABLE t SET (on_replica_down = 'refuse')").await?;
     server.crash();
-    assert_eq!(c.refused("INSERT INTO t VALUES (6000, 6000)").await, "08006");
-    assert_eq!(c.refused("ALTER TABLE t SET (fillfactor = 10)").await, "0A000");
+    assert_eq!(c.error_sqlstate("INSERT INTO t VALUES (6000, 6000)").await, "08006");
+    assert_eq!(c.error_sqlstate("ALTER TABLE t SET (fillfactor = 10)").await, "0A000");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transaction_block_is_told_to_run_again() -> TestResult {
+async fn transaction_block_gets_a_retryable_error() -> TestResult {
     let mut server = Server::start().await?;
     let database = server.database().await?;
-    let world = World::new().await?;
+    let world = TestServer::new().await?;
     let mut c = world.session("atoll").await?;
     c.run(&format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", server.url(&database))).await?;
     c.run("CREATE SITE a; CREATE TABLE t (id int PRIMARY KEY) WITH (sites = 'a, pg', replication = 'all', on_replica_down = 'catch_up')")
         .await?;
     server.crash();
     c.run("BEGIN").await?;
-    assert_eq!(c.refused("INSERT INTO t VALUES (1)").await, "40001");
+    assert_eq!(c.error_sqlstate("INSERT INTO t VALUES (1)").await, "40001");
     c.run("ROLLBACK").await?;
-    until(&mut c, "SELECT site, state FROM atoll.replicas ORDER BY 1", &["a serving", "pg behind"]).await?;
+    wait_for_rows(&mut c, "SELECT site, state FROM atoll.replicas ORDER BY 1", &["a serving", "pg behind"]).await?;
     c.run("BEGIN; INSERT INTO t VALUES (1); COMMIT").await?;
     assert_eq!(c.run("SELECT * FROM t").await?, ["1"]);
     Ok(())

@@ -5,11 +5,11 @@ mod world;
 
 use atoll_model::Result;
 use atoll_ports::session::{Credentials, Database};
-use world::{TestResult, World};
+use world::{TestResult, TestServer};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_side_by_side() -> TestResult {
-    let world = World::new().await?;
+async fn privileges_are_checked_per_session() -> TestResult {
+    let world = TestServer::new().await?;
     let mut atoll = world.session("atoll").await?;
     atoll
         .run(
@@ -24,18 +24,18 @@ async fn users_side_by_side() -> TestResult {
     let keyed = "SELECT n FROM t WHERE id = 1";
     for _ in 0..2 {
         assert_eq!(atoll.run(keyed).await?, ["10"]);
-        assert_eq!(ann.refused(keyed).await, "42501");
-        assert_eq!(bob.refused(keyed).await, "42501");
+        assert_eq!(ann.error_sqlstate(keyed).await, "42501");
+        assert_eq!(bob.error_sqlstate(keyed).await, "42501");
     }
     atoll.run("GRANT SELECT, UPDATE ON t TO ann").await?;
     assert_eq!(ann.run(keyed).await?, ["10"]);
     assert_eq!(ann.run("UPDATE t SET n = n + 1 WHERE id = 1").await?, ["UPDATE 1"]);
-    assert_eq!(ann.refused("DELETE FROM t WHERE id = 1").await, "42501");
-    assert_eq!(bob.refused(keyed).await, "42501");
+    assert_eq!(ann.error_sqlstate("DELETE FROM t WHERE id = 1").await, "42501");
+    assert_eq!(bob.error_sqlstate(keyed).await, "42501");
     ann.run("PREPARE p AS SELECT n FROM t WHERE id = 1; EXECUTE p").await?;
     atoll.run("REVOKE SELECT ON t FROM ann").await?;
-    assert_eq!(ann.refused("EXECUTE p").await, "42501");
-    assert_eq!(ann.refused("UPDATE t SET n = n + 1 WHERE id = 1").await, "42501");
+    assert_eq!(ann.error_sqlstate("EXECUTE p").await, "42501");
+    assert_eq!(ann.error_sqlstate("UPDATE t SET n = n + 1 WHERE id = 1").await, "42501");
     assert_eq!(
         ann.run("UPDATE t SET n = 0").await?,
         ["UPDATE 2"],
@@ -43,23 +43,23 @@ async fn users_side_by_side() -> TestResult {
     );
     // GRANT is transactional.
     atoll.run("BEGIN; GRANT SELECT ON t TO bob").await?;
-    assert_eq!(bob.refused(keyed).await, "42501");
+    assert_eq!(bob.error_sqlstate(keyed).await, "42501");
     atoll.run("ROLLBACK").await?;
-    assert_eq!(bob.refused(keyed).await, "42501");
+    assert_eq!(bob.error_sqlstate(keyed).await, "42501");
     // A user cannot switch to a role that it is not a member of.
-    assert_eq!(bob.refused("SET ROLE ann").await, "42501");
-    assert_eq!(bob.refused("SET ROLE atoll").await, "42501");
-    assert_eq!(bob.refused("SET role = 'atoll'").await, "42501");
-    assert_eq!(bob.refused("SELECT set_config('role', 'atoll', false)").await, "0A000");
-    assert_eq!(bob.refused("SET session_authorization = 'atoll'").await, "55P02");
-    assert_eq!(bob.refused("SET SESSION AUTHORIZATION atoll").await, "0A000");
-    assert_eq!(bob.refused(keyed).await, "42501");
+    assert_eq!(bob.error_sqlstate("SET ROLE ann").await, "42501");
+    assert_eq!(bob.error_sqlstate("SET ROLE atoll").await, "42501");
+    assert_eq!(bob.error_sqlstate("SET role = 'atoll'").await, "42501");
+    assert_eq!(bob.error_sqlstate("SELECT set_config('role', 'atoll', false)").await, "0A000");
+    assert_eq!(bob.error_sqlstate("SET session_authorization = 'atoll'").await, "55P02");
+    assert_eq!(bob.error_sqlstate("SET SESSION AUTHORIZATION atoll").await, "0A000");
+    assert_eq!(bob.error_sqlstate(keyed).await, "42501");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_concerns_the_cluster_is_the_administrators() -> TestResult {
-    let world = World::new().await?;
+async fn cluster_operations_require_an_administrator() -> TestResult {
+    let world = TestServer::new().await?;
     let mut atoll = world.session("atoll").await?;
     atoll
         .run(
@@ -69,7 +69,7 @@ async fn what_concerns_the_cluster_is_the_administrators() -> TestResult {
         )
         .await?;
     let mut ann = world.session("ann").await?;
-    let of_administrators = [
+    let admin_statements = [
         "CREATE SITE c",
         "DROP SITE b",
         "ALTER SITE b OPTIONS (ADD pool_size '3')",
@@ -78,15 +78,15 @@ async fn what_concerns_the_cluster_is_the_administrators() -> TestResult {
         "IMPORT FOREIGN SCHEMA public FROM SERVER a",
         "SELECT atoll.resolve_transaction('x', 'commit')",
     ];
-    for statement in of_administrators {
-        assert_eq!(ann.refused(statement).await, "42501", "{statement}");
+    for statement in admin_statements {
+        assert_eq!(ann.error_sqlstate(statement).await, "42501", "{statement}");
     }
     // CREATEROLE does not allow becoming an administrator.
     let mut boss = world.session("boss").await?;
-    assert_eq!(boss.refused("CREATE ROLE atoll_admin").await, "42501");
+    assert_eq!(boss.error_sqlstate("CREATE ROLE atoll_admin").await, "42501");
     atoll.run("CREATE ROLE atoll_admin").await?;
-    assert_eq!(boss.refused("GRANT atoll_admin TO boss").await, "42501");
-    assert_eq!(boss.refused("DROP ROLE atoll_admin").await, "42501");
+    assert_eq!(boss.error_sqlstate("GRANT atoll_admin TO boss").await, "42501");
+    assert_eq!(boss.error_sqlstate("DROP ROLE atoll_admin").await, "42501");
     // CREATEROLE also cannot manage roles that can become administrators. Their password, or membership in them, is
     // equivalent to the role itself.
     atoll
@@ -106,9 +106,9 @@ async fn what_concerns_the_cluster_is_the_administrators() -> TestResult {
         "REVOKE atoll_admin FROM ops",
         "DROP ROLE ops",
     ] {
-        assert_eq!(boss.refused(statement).await, "42501", "{statement}");
+        assert_eq!(boss.error_sqlstate(statement).await, "42501", "{statement}");
     }
-    assert_eq!(boss.refused("SET ROLE ops").await, "42501");
+    assert_eq!(boss.error_sqlstate("SET ROLE ops").await, "42501");
     boss.run("CREATE ROLE plain; ALTER ROLE plain CREATEDB; GRANT plain TO boss; SET ROLE plain; RESET ROLE").await?;
     // As for any role, ADMIN OPTION allows granting it.
     atoll.run("GRANT ops TO boss WITH ADMIN OPTION").await?;
@@ -116,16 +116,16 @@ async fn what_concerns_the_cluster_is_the_administrators() -> TestResult {
     atoll.run("GRANT atoll_admin TO ann").await?;
     assert_eq!(ann.run("CREATE SITE c").await?, ["CREATE SITE"]);
     assert_eq!(ann.run("DROP SITE c").await?, ["DROP SITE"]);
-    assert_ne!(ann.refused("SELECT atoll.resolve_transaction('x', 'commit')").await, "42501");
+    assert_ne!(ann.error_sqlstate("SELECT atoll.resolve_transaction('x', 'commit')").await, "42501");
     // Administrators are not superusers.
-    assert_eq!(ann.refused("DROP TABLE t").await, "42501");
-    assert_eq!(ann.refused("CREATE ROLE x").await, "42501");
+    assert_eq!(ann.error_sqlstate("DROP TABLE t").await, "42501");
+    assert_eq!(ann.error_sqlstate("CREATE ROLE x").await, "42501");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fragments_and_keys_follow_their_table() -> TestResult {
-    let world = World::new().await?;
+async fn fragments_and_keys_use_their_tables_privileges() -> TestResult {
+    let world = TestServer::new().await?;
     let mut atoll = world.session("atoll").await?;
     atoll
         .run(
@@ -140,29 +140,30 @@ async fn fragments_and_keys_follow_their_table() -> TestResult {
          CREATE TABLE f_x PARTITION OF f FOR VALUES IN ('x'); INSERT INTO f VALUES (1, 'x')",
     )
     .await?;
-    assert_eq!(bob.refused("SELECT * FROM f_x").await, "42501");
-    assert_eq!(bob.refused("CREATE TABLE f_y PARTITION OF f FOR VALUES IN ('y')").await, "42501");
-    assert_eq!(bob.refused("DROP TABLE f_x").await, "42501");
-    assert_eq!(ann.refused("GRANT SELECT ON f_x TO bob").await, "0A000");
-    assert_eq!(ann.refused("GRANT SELECT (id) ON f TO bob").await, "0A000");
+    assert_eq!(bob.error_sqlstate("SELECT * FROM f_x").await, "42501");
+    assert_eq!(bob.error_sqlstate("CREATE TABLE f_y PARTITION OF f FOR VALUES IN ('y')").await, "42501");
+    assert_eq!(bob.error_sqlstate("DROP TABLE f_x").await, "42501");
+    assert_eq!(ann.error_sqlstate("GRANT SELECT ON f_x TO bob").await, "0A000");
+    assert_eq!(ann.error_sqlstate("GRANT SELECT (id) ON f TO bob").await, "0A000");
     ann.run("GRANT SELECT ON f TO bob").await?;
     assert_eq!(bob.run("SELECT id FROM f_x").await?, ["1"]);
     // Both colocation and a foreign key require REFERENCES on the parent table.
     assert_eq!(
-        ann.refused(
+        ann.error_sqlstate(
             "CREATE TABLE d (id int PRIMARY KEY, x int REFERENCES p) WITH (colocate_with = 'p', colocate_on = 'x')"
         )
         .await,
         "42501"
     );
     assert_eq!(
-        ann.refused("CREATE TABLE d (id int PRIMARY KEY, x int) WITH (colocate_with = 'p', colocate_on = 'x')").await,
+        ann.error_sqlstate("CREATE TABLE d (id int PRIMARY KEY, x int) WITH (colocate_with = 'p', colocate_on = 'x')")
+            .await,
         "42501"
     );
     atoll.run("GRANT REFERENCES ON p TO ann").await?;
     ann.run("CREATE TABLE d (id int PRIMARY KEY, x int REFERENCES p) WITH (colocate_with = 'p', colocate_on = 'x')")
         .await?;
-    assert_eq!(ann.refused("TRUNCATE p CASCADE").await, "42501");
+    assert_eq!(ann.error_sqlstate("TRUNCATE p CASCADE").await, "42501");
     // An unprivileged role gets the permission error instead of any other error.
     for (statement, owner) in [
         ("TRUNCATE p", "0A000"),
@@ -171,33 +172,33 @@ async fn fragments_and_keys_follow_their_table() -> TestResult {
         ("CREATE INDEX ON p (id) WHERE id > 1", "0A000"),
         ("ALTER VIEW p OWNER TO atoll", "42809"),
     ] {
-        assert_eq!(bob.refused(statement).await, "42501", "{statement}");
-        assert_eq!(atoll.refused(statement).await, owner, "{statement}");
+        assert_eq!(bob.error_sqlstate(statement).await, "42501", "{statement}");
+        assert_eq!(atoll.error_sqlstate(statement).await, owner, "{statement}");
     }
     atoll.run("CREATE SEQUENCE s").await?;
-    assert_eq!(bob.refused("TRUNCATE s").await, "42809");
-    assert_eq!(atoll.refused("TRUNCATE s").await, "42809");
+    assert_eq!(bob.error_sqlstate("TRUNCATE s").await, "42809");
+    assert_eq!(atoll.error_sqlstate("TRUNCATE s").await, "42809");
     // Adding a primary key rewrites the table, which keeps its owner.
-    assert_eq!(bob.refused("ALTER TABLE late ADD PRIMARY KEY (id)").await, "42501");
+    assert_eq!(bob.error_sqlstate("ALTER TABLE late ADD PRIMARY KEY (id)").await, "42501");
     // The primary key's index requires the same privileges as any other index.
     atoll.run("REVOKE CREATE ON SCHEMA public FROM ann").await?;
     for statement in
         ["ALTER TABLE late ADD PRIMARY KEY (id)", "CREATE INDEX ON late (n)", "ALTER TABLE late ADD UNIQUE (n)"]
     {
-        assert_eq!(ann.refused(statement).await, "42501", "{statement}");
+        assert_eq!(ann.error_sqlstate(statement).await, "42501", "{statement}");
     }
     ann.run("ALTER TABLE late ALTER COLUMN n SET DEFAULT 2").await?;
     atoll.run("GRANT CREATE ON SCHEMA public TO ann").await?;
     ann.run("ALTER TABLE late ADD PRIMARY KEY (id)").await?;
     assert_eq!(atoll.run("SELECT tableowner FROM pg_tables WHERE tablename = 'late'").await?, ["ann"]);
     assert_eq!(bob.run("SELECT n FROM late WHERE id = 1").await?, ["1"]);
-    assert_eq!(bob.refused("INSERT INTO late VALUES (2, 2)").await, "42501");
+    assert_eq!(bob.error_sqlstate("INSERT INTO late VALUES (2, 2)").await, "42501");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn catalogs_show_roles_and_no_passwords() -> TestResult {
-    let world = World::new().await?;
+    let world = TestServer::new().await?;
     let mut atoll = world.session("atoll").await?;
     atoll
         .run(
@@ -250,15 +251,15 @@ async fn catalogs_show_roles_and_no_passwords() -> TestResult {
     for statement in
         ["ALTER ROLE bob SUPERUSER", "ALTER ROLE bob CREATEROLE", "ALTER ROLE ann PASSWORD 'x'", "DROP ROLE ann"]
     {
-        assert_eq!(bob.refused(statement).await, "42501", "{statement}");
+        assert_eq!(bob.error_sqlstate(statement).await, "42501", "{statement}");
     }
     Ok(())
 }
 
 /// A transaction keeps its snapshot of the data, but not of its user's privileges.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_revoke_reaches_open_transactions() -> TestResult {
-    let world = World::new().await?;
+async fn revoke_applies_to_open_transactions() -> TestResult {
+    let world = TestServer::new().await?;
     let mut atoll = world.session("atoll").await?;
     atoll
         .run(
@@ -270,7 +271,7 @@ async fn a_revoke_reaches_open_transactions() -> TestResult {
         .await?;
     let mut eve = world.session("eve").await?;
     eve.run("PREPARE p AS SELECT n FROM pub WHERE id = 1").await?;
-    let mut kept = vec![];
+    let mut not_rejected = vec![];
     for isolation in ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"] {
         for statement in [
             "SELECT n FROM pub WHERE id = 1",
@@ -306,12 +307,12 @@ async fn a_revoke_reaches_open_transactions() -> TestResult {
                 .await?;
             let found = eve.run(statement).await;
             if !matches!(&found, Err(error) if error.kind().sqlstate() == "42501") {
-                kept.push(format!("{isolation}: {statement}: {found:?}"));
+                not_rejected.push(format!("{isolation}: {statement}: {found:?}"));
             }
             eve.run("ROLLBACK").await?;
         }
     }
-    assert!(kept.is_empty(), "{kept:#?}");
+    assert!(not_rejected.is_empty(), "{not_rejected:#?}");
     // A grant also applies to open transactions, and so does the loss of superuser status.
     eve.run("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
     assert_eq!(eve.run("SELECT 1").await?, ["1"]);
@@ -320,14 +321,14 @@ async fn a_revoke_reaches_open_transactions() -> TestResult {
     atoll.run("ALTER ROLE eve SUPERUSER").await?;
     eve.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT n FROM pub").await?;
     atoll.run("ALTER ROLE eve NOSUPERUSER").await?;
-    assert_eq!(eve.refused("SELECT n FROM pub").await, "42501");
+    assert_eq!(eve.error_sqlstate("SELECT n FROM pub").await, "42501");
     Ok(())
 }
 
 /// Covers the statement forms that could read a table without a privilege check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_way_around() -> TestResult {
-    let world = World::new().await?;
+async fn privilege_checks_cannot_be_bypassed() -> TestResult {
+    let world = TestServer::new().await?;
     let mut atoll = world.session("atoll").await?;
     atoll
         .run(
@@ -337,7 +338,7 @@ async fn no_way_around() -> TestResult {
         )
         .await?;
     let mut bob = world.session("bob").await?;
-    let mut around = vec![];
+    let mut bypasses = vec![];
     for statement in [
         "TABLE secret",
         "SELECT * FROM (TABLE secret) x",
@@ -376,14 +377,14 @@ async fn no_way_around() -> TestResult {
     ] {
         let found: Result<Vec<String>> = bob.run(statement).await;
         if !matches!(&found, Err(error) if error.kind().sqlstate() == "42501") {
-            around.push(format!("{statement}: {found:?}"));
+            bypasses.push(format!("{statement}: {found:?}"));
         }
     }
-    assert!(around.is_empty(), "{around:#?}");
+    assert!(bypasses.is_empty(), "{bypasses:#?}");
     bob.run("CREATE VIEW v AS SELECT * FROM secret").await?;
-    assert_eq!(bob.refused("SELECT * FROM v").await, "42501");
+    assert_eq!(bob.error_sqlstate("SELECT * FROM v").await, "42501");
     assert_eq!(
-        atoll.refused("SELECT * FROM v").await,
+        atoll.error_sqlstate("SELECT * FROM v").await,
         "42501",
         "a view is checked as its owner, regardless of the caller"
     );

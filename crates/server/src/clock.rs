@@ -16,7 +16,7 @@ const SPACE: &str = "clock";
 const LIMIT: &[u8] = b"limit";
 
 /// How far each write advances the limit, in microseconds.
-const LEASE: u64 = 10_000_000;
+const LEASE_MICROS: u64 = 10_000_000;
 
 /// Issues increasing timestamps.
 pub struct Clock {
@@ -42,12 +42,12 @@ impl Clock {
     ///
     /// # Errors
     /// Returns errors from the store.
-    pub async fn draw(&self, count: u16) -> Result<Vec<Timestamp>> {
+    pub async fn allocate(&self, count: u16) -> Result<Vec<Timestamp>> {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.draw_at(wall.as_micros().try_into().unwrap_or(0), count).await
+        self.allocate_at(wall.as_micros().try_into().unwrap_or(0), count).await
     }
 
-    async fn draw_at(&self, wall: u64, count: u16) -> Result<Vec<Timestamp>> {
+    async fn allocate_at(&self, wall: u64, count: u16) -> Result<Vec<Timestamp>> {
         let mut lease = self.lease.lock().await;
         let lease = match &mut *lease {
             Some(lease) => lease,
@@ -57,11 +57,11 @@ impl Clock {
         let end = first + u64::from(count);
         if end > lease.limit {
             let txn = self.store.begin(TxnOptions::default());
-            txn.put(&lease.space, LIMIT, &(end + LEASE).to_le_bytes())?;
+            txn.put(&lease.space, LIMIT, &(end + LEASE_MICROS).to_le_bytes())?;
             txn.require_durable();
             txn.use_reserve();
             txn.commit().await?;
-            lease.limit = end + LEASE;
+            lease.limit = end + LEASE_MICROS;
         }
         lease.next = end;
         Ok((first..end).map(Timestamp).collect())
@@ -87,19 +87,19 @@ mod tests {
     use atoll_storage::StoreOptions;
 
     #[tokio::test]
-    async fn timestamps_grow_over_restarts_while_the_wall_clock_goes_back() -> Result<(), Box<dyn std::error::Error>> {
+    async fn timestamps_increase_across_restarts_when_wall_clock_goes_back() -> Result<(), Box<dyn std::error::Error>> {
         let directory = tempfile::tempdir()?;
-        let mut drawn = vec![];
-        for walls in [[5 * LEASE, 5 * LEASE, LEASE], [0, 9 * LEASE, 1], [2, 1, 0]] {
+        let mut allocated = vec![];
+        for walls in [[5 * LEASE_MICROS, 5 * LEASE_MICROS, LEASE_MICROS], [0, 9 * LEASE_MICROS, 1], [2, 1, 0]] {
             let store = Arc::new(Store::open(directory.path(), StoreOptions::default())?);
             let clock = Clock::new(store.clone());
             for wall in walls {
-                drawn.extend(clock.draw_at(wall, 3).await?);
+                allocated.extend(clock.allocate_at(wall, 3).await?);
             }
             store.close()?;
         }
-        assert_eq!((drawn.len(), drawn[0]), (27, Timestamp(5 * LEASE)));
-        assert!(drawn.is_sorted_by(|a, b| a < b), "{drawn:?}");
+        assert_eq!((allocated.len(), allocated[0]), (27, Timestamp(5 * LEASE_MICROS)));
+        assert!(allocated.is_sorted_by(|a, b| a < b), "{allocated:?}");
         Ok(())
     }
 }

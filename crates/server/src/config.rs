@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_is_refused_with_its_line() {
+    fn rejects_unknown_key_with_line_number() {
         let error = toml::from_str::<ServeConfig>("data = \"d\"\n\n[limits]\nconections = 3\n")
             .expect_err("a misspelt key")
             .to_string();
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_certificate_is_refused() {
+    fn rejects_certificate_without_key() {
         let config: ServeConfig = toml::from_str("[tls]\ncert = \"c.pem\"\n").expect("valid TOML");
         assert!(matches!(config.validate(), Err(ConfigError::Invalid(_))));
     }

@@ -19,7 +19,7 @@ const MAX_TABLES: usize = 200;
 pub type TransactionCounter = Box<dyn Fn() -> usize + Send>;
 
 /// Updates the gauges of the store and of the transactions until the store is dropped.
-pub async fn keep(store: Weak<Store>, open_transactions: TransactionCounter) {
+pub async fn update_periodically(store: Weak<Store>, open_transactions: TransactionCounter) {
     describe_gauge!("atoll_storage_disk_bytes", Unit::Bytes, "Disk space used by the embedded sites");
     describe_gauge!("atoll_storage_locked_keys", "Number of keys locked by transactions");
     describe_gauge!("atoll_storage_refuses_writes", "1 if the store is rejecting writes");
@@ -38,7 +38,7 @@ fn sample(store: &Store) {
         gauge!("atoll_storage_disk_bytes").set(bytes as f64);
     }
     gauge!("atoll_storage_locked_keys").set(store.locked_keys() as f64);
-    let refuses_writes = store.write_refusal().is_some() || store.is_disk_full();
+    let refuses_writes = store.write_error().is_some() || store.is_disk_full();
     gauge!("atoll_storage_refuses_writes").set(f64::from(u8::from(refuses_writes)));
 }
 

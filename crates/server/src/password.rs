@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use crate::text_file;
 
 /// The delay between attempts.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The user whose password is set.
 const USER: &str = "atoll";
@@ -21,7 +21,7 @@ const USER: &str = "atoll";
 ///
 /// # Errors
 /// `InvalidParameterValue` if the first line is empty, or `InvalidEncoding` if the file is not valid text.
-pub fn in_file(bytes: &[u8]) -> Result<String> {
+pub fn parse_password_file(bytes: &[u8]) -> Result<String> {
     let text = text_file::decode(bytes).map_err(|e| Error::new(ErrorKind::InvalidEncoding, e.to_string()))?;
     let line = text.lines().next().filter(|line| !line.is_empty());
     let none = || Error::new(ErrorKind::InvalidParameterValue, "first line of the password file is empty");
@@ -33,7 +33,7 @@ pub fn set_in_background(database: watch::Receiver<Availability>, password: Opti
     let (pending, is_pending) = watch::channel(password.is_some());
     if let Some(password) = password {
         tokio::spawn(async move {
-            give(database, password).await;
+            set_when_available(database, password).await;
             pending.send_replace(false);
         });
     }
@@ -41,8 +41,8 @@ pub fn set_in_background(database: watch::Receiver<Availability>, password: Opti
 }
 
 /// Sets the password of the user `atoll` as soon as the database is available, unless a role already has one.
-async fn give(mut database: watch::Receiver<Availability>, password: String) {
-    let mut is_told = false;
+async fn set_when_available(mut database: watch::Receiver<Availability>, password: String) {
+    let mut warned = false;
     loop {
         // An error means that the process is shutting down.
         let Ok(database) = database.wait_for(Result::is_ok).await.map(|database| database.clone()) else { return };
@@ -52,19 +52,19 @@ async fn give(mut database: watch::Receiver<Availability>, password: String) {
         }
         match set(&*database, &password).await {
             Ok(()) => return tracing::info!("set the password of user {USER} from password_file"),
-            Err(error) if !is_told => {
-                is_told = true;
+            Err(error) if !warned => {
+                warned = true;
                 tracing::warn!(%error, "could not set the initial password; retrying");
             }
             Err(_) => {}
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 async fn set(database: &dyn Database, password: &str) -> Result<()> {
-    let who = Startup { user: USER.to_owned(), database: USER.to_owned(), ..Startup::default() };
-    let mut session = database.connect(who).await?;
+    let startup = Startup { user: USER.to_owned(), database: USER.to_owned(), ..Startup::default() };
+    let mut session = database.connect(startup).await?;
     let escaped = password.replace('\'', "''");
     for statement in session.parse(&format!("ALTER ROLE {USER} PASSWORD '{escaped}'"))? {
         let prepared = session.prepare(statement, &[]).await?;
@@ -78,9 +78,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_the_first_line() {
+    fn password_is_the_first_line() {
         for (text, expected) in [("s3cret\n", Some("s3cret")), ("a b\r\nc", Some("a b")), ("\nx", None), ("", None)] {
-            assert_eq!(in_file(text.as_bytes()).ok().as_deref(), expected, "{text:?}");
+            assert_eq!(parse_password_file(text.as_bytes()).ok().as_deref(), expected, "{text:?}");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The sampling interval.
-const PERIOD: Duration = Duration::from_secs(5);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Updates the gauges for the lifetime of the process. Values that the system does not provide are omitted.
 pub async fn watch() {
@@ -30,10 +30,10 @@ pub async fn watch() {
             gauge!("process_open_fds").set(open.count() as f64);
         }
         let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
-        if let Some(most) = number(&limits, "Max open files") {
-            gauge!("process_max_fds").set(most);
+        if let Some(limit) = number(&limits, "Max open files") {
+            gauge!("process_max_fds").set(limit);
         }
-        tokio::time::sleep(PERIOD).await;
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }
 
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_stand_behind_their_names() {
+    fn parses_number_after_name() {
         let status = "VmHWM:\t  300 kB\nVmRSS:\t  200 kB\n";
         assert_eq!((number(status, "VmRSS:"), number(status, "VmSwap:")), (Some(200.0), None));
         assert_eq!(

@@ -49,7 +49,7 @@ pub fn stopping(grace: Duration) {
 fn status(sql_addr: SocketAddr, availability: &Availability) -> String {
     match availability {
         Ok(_) => format!("Accepting connections at {sql_addr}"),
-        Err(Unavailable::ForNow(error) | Unavailable::ForLong(error)) => {
+        Err(Unavailable::Temporary(error) | Unavailable::Indefinite(error)) => {
             let hint = error.hint_text().map(|hint| format!(". {hint}")).unwrap_or_default();
             // A line break would start another field of the notification.
             format!("Unavailable: {}{hint}", error.message()).replace(char::is_control, " ")
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn the_status_is_one_line_with_reason_and_hint() {
         let error = Error::new(ErrorKind::CannotConnectNow, "node 2\nis down").hint("Start it.");
-        let line = status(SocketAddr::from(([127, 0, 0, 1], 5433)), &Err(Unavailable::ForLong(error)));
+        let line = status(SocketAddr::from(([127, 0, 0, 1], 5433)), &Err(Unavailable::Indefinite(error)));
         assert_eq!(line, "Unavailable: node 2 is down. Start it.");
     }
 }

@@ -47,26 +47,26 @@ pub enum StartError {
 /// A server that accepts connections until it is shut down.
 pub struct RunningServer {
     front: FrontHandle,
-    runs: Runs,
+    backend: Backend,
     store: Arc<Store>,
 }
 
 /// The backend behind the listeners.
-enum Runs {
+enum Backend {
     /// A standalone server.
-    Alone(Arc<Node>),
+    Standalone(Arc<Node>),
     /// A node of a cluster.
     Member(cluster::Member),
 }
 
-impl Runs {
+impl Backend {
     fn transaction_counter(&self) -> TransactionCounter {
         match self {
-            Runs::Alone(node) => {
+            Backend::Standalone(node) => {
                 let node = Arc::downgrade(node);
                 Box::new(move || node.upgrade().map_or(0, |node| node.open_transactions()))
             }
-            Runs::Member(member) => member.transaction_counter(),
+            Backend::Member(member) => member.transaction_counter(),
         }
     }
 }
@@ -89,12 +89,12 @@ impl RunningServer {
 
     /// Returns true if this node has opened its listeners but is still waiting to join a cluster.
     pub fn is_waiting(&self) -> bool {
-        matches!(&self.runs, Runs::Member(member) if member.is_waiting())
+        matches!(&self.backend, Backend::Member(member) if member.is_waiting())
     }
 
     /// Returns when the server is no longer [waiting](Self::is_waiting), or fails if it cannot start.
     pub async fn until_started(&mut self) -> Result<(), StartError> {
-        if let Runs::Member(member) = &mut self.runs {
+        if let Backend::Member(member) = &mut self.backend {
             member.until_started().await?;
         }
         Ok(())
@@ -107,19 +107,19 @@ impl RunningServer {
 
     /// Stops accepting connections, lets running statements finish, and closes the storage.
     pub async fn shutdown(self) {
-        if let Runs::Member(member) = &self.runs {
+        if let Backend::Member(member) = &self.backend {
             member.resign().await;
         }
         self.front.shutdown().await;
         // The handle keeps the SQL engine alive, which must not outlive the node.
         drop(self.front);
-        match self.runs {
-            Runs::Alone(node) => {
+        match self.backend {
+            Backend::Standalone(node) => {
                 if let Err(error) = node.close().await {
                     tracing::warn!(%error, "could not close the node cleanly; no acknowledged commit is lost");
                 }
             }
-            Runs::Member(member) => member.shutdown().await,
+            Backend::Member(member) => member.shutdown().await,
         }
         if let Err(error) = self.store.close() {
             tracing::warn!(%error, "could not close the storage; no acknowledged commit is lost");
@@ -129,15 +129,15 @@ impl RunningServer {
 
 /// The `Environment` of a standalone server, which opens embedded and external sites. The number is the identity of the
 /// data directory.
-struct Sites(Arc<EmbeddedEngine>, Arc<Replicator>, u64);
+struct StandaloneEnvironment(Arc<EmbeddedEngine>, Arc<Replicator>, u64);
 
-impl Environment for Sites {
+impl Environment for StandaloneEnvironment {
     fn open(&self, site: &SiteDefinition, _run: u32) -> atoll_model::Result<Arc<dyn Site>> {
         atoll_adapters::site::open(&self.0, site)
     }
 
-    fn examine(&self, site: &SiteDefinition) -> atoll_model::Result<()> {
-        atoll_adapters::site::examine(site)
+    fn validate_site(&self, site: &SiteDefinition) -> atoll_model::Result<()> {
+        atoll_adapters::site::check_tls_files(site)
     }
 
     fn directory_id(&self) -> Option<u64> {
@@ -197,7 +197,7 @@ impl Process for StandaloneProcess {
     }
 
     async fn timestamps(&self, count: u16) -> atoll_model::Result<Vec<Timestamp>> {
-        self.clock.draw(count).await
+        self.clock.allocate(count).await
     }
 }
 
@@ -205,32 +205,32 @@ impl Process for StandaloneProcess {
 pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
     // Files that the server creates must be private to its user.
     nix::sys::stat::umask(Mode::S_IRWXG | Mode::S_IRWXO);
-    atoll_front::begin_counting();
+    atoll_front::init_metrics();
     tokio::spawn(process::watch());
     let MemorySizes { total, queries, columns, blocks } = MemorySizes::of(config);
     tracing::info!(%total, %queries, %columns, %blocks, "memory sizes");
     let store = open_store(config).await?;
-    let (runs, front) = match config.node_id {
+    let (backend, front) = match config.node_id {
         Some(id) => {
             let (member, front) = cluster::start(config, NodeId(id), store.clone()).await?;
-            (Runs::Member(member), front)
+            (Backend::Member(member), front)
         }
         None => {
             let embedded = EmbeddedEngine::new(store.clone(), LOCAL, columns.0)?;
             let directory = crate::directory::identity(&config.data);
-            let sites = Sites(embedded.clone(), Replicator::new(embedded, None), directory);
+            let sites = StandaloneEnvironment(embedded.clone(), Replicator::new(embedded, None), directory);
             let node = Node::open(Box::new(sites)).await?;
             let database = atoll_front::always(Arc::new(sql_engine(node.clone(), workspace(config)?, config)));
-            let (first, front) = (first_password(config)?, front(config)?);
+            let (first, front) = (initial_password(config)?, front(config)?);
             let password_pending = password::set_in_background(database.clone(), first);
             let process = Arc::new(StandaloneProcess { node: node.clone(), clock: Clock::new(store.clone()) });
             let front = atoll_front::serve(FrontConfig { password_pending, ..front }, database, process).await?;
-            (Runs::Alone(node), front)
+            (Backend::Standalone(node), front)
         }
     };
     // The task ends when the store is dropped.
-    tokio::spawn(gauges::keep(Arc::downgrade(&store), runs.transaction_counter()));
-    Ok(RunningServer { front, runs, store })
+    tokio::spawn(gauges::update_periodically(Arc::downgrade(&store), backend.transaction_counter()));
+    Ok(RunningServer { front, backend, store })
 }
 
 async fn open_store(config: &ServeConfig) -> Result<Arc<Store>, StartError> {
@@ -262,13 +262,13 @@ pub fn sql_engine(node: Arc<dyn Cluster>, workspace: Workspace, config: &ServeCo
     let options = EngineOptions {
         lock_timeout: config.lock_timeout.0,
         synchronous_commit: config.synchronous_commit,
-        plans: config.cache.plans,
+        plan_cache_size: config.cache.plans,
         statistics: config.statistics,
-        answers: config.cache.answers.0,
+        result_cache_bytes: config.cache.answers.0,
     };
     let services = Clients::new(config.data.join("blobs"));
     let engine = SqlEngine::with_services(node, workspace, options, Some(Arc::new(services)));
-    engine.begin();
+    engine.start_background_jobs();
     engine
 }
 
@@ -290,9 +290,9 @@ pub fn front(config: &ServeConfig) -> Result<FrontConfig, StartError> {
 }
 
 /// Returns the initial password for the user `atoll`, if `password_file` is set.
-pub fn first_password(config: &ServeConfig) -> Result<Option<String>, StartError> {
+pub fn initial_password(config: &ServeConfig) -> Result<Option<String>, StartError> {
     let Some(path) = &config.password_file else { return Ok(None) };
-    password::in_file(&read(path)?)
+    password::parse_password_file(&read(path)?)
         .map(Some)
         .map_err(|e| StartError::File { path: path.display().to_string(), source: e.message().into() })
 }

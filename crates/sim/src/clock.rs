@@ -1,7 +1,7 @@
 //! A simulated node clock. It starts at an arbitrary value, runs fast or slow, and is monotonic for the life of the
 //! process.
 
-use crate::{Moment, Rng};
+use crate::{Rng, SimTime};
 use atoll_protocol::Time;
 
 const MILLION: u128 = 1_000_000;
@@ -11,14 +11,14 @@ const MILLION: u128 = 1_000_000;
 pub(crate) struct LocalClock {
     /// The clock's value at process start, in milliseconds.
     base: u64,
-    started: Moment,
+    started: SimTime,
     /// The number of local microseconds per million simulated microseconds.
     rate: u64,
 }
 
 impl LocalClock {
     /// Creates a clock that starts at `now` and drifts by at most `drift` parts per million.
-    pub(crate) fn start(now: Moment, drift: u64, rng: &mut Rng) -> LocalClock {
+    pub(crate) fn start(now: SimTime, drift: u64, rng: &mut Rng) -> LocalClock {
         let drift = drift.min(900_000);
         LocalClock {
             base: rng.between(0, 1_000_000_000),
@@ -28,16 +28,16 @@ impl LocalClock {
     }
 
     /// Returns the local time at simulation time `now`.
-    pub(crate) fn read(&self, now: Moment) -> Time {
+    pub(crate) fn read(&self, now: SimTime) -> Time {
         let passed = u128::from(now.0.saturating_sub(self.started.0)) * u128::from(self.rate) / MILLION / 1000;
         Time(self.base.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX)))
     }
 
     /// Returns the earliest simulation time at which the clock shows `time`.
-    pub(crate) fn when(&self, time: Time) -> Moment {
+    pub(crate) fn sim_time_of(&self, time: Time) -> SimTime {
         let ahead = u128::from(time.0.saturating_sub(self.base)) * 1000 * MILLION;
         let passed = ahead.div_ceil(u128::from(self.rate));
-        Moment(self.started.0.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX)))
+        SimTime(self.started.0.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX)))
     }
 }
 
@@ -46,14 +46,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_alarm_goes_off_at_the_first_moment_at_which_it_is_due() {
+    fn alarm_fires_at_earliest_due_time() {
         let mut rng = Rng::new(1);
         for _ in 0..1000 {
-            let clock = LocalClock::start(Moment(rng.between(0, 1_000_000)), 300_000, &mut rng);
+            let clock = LocalClock::start(SimTime(rng.between(0, 1_000_000)), 300_000, &mut rng);
             let due = Time(clock.base + rng.between(1, 100_000));
-            let at = clock.when(due);
+            let at = clock.sim_time_of(due);
             assert_eq!(clock.read(at), due, "{clock:?}");
-            assert!(clock.read(Moment(at.0 - 1)) < due, "{clock:?}");
+            assert!(clock.read(SimTime(at.0 - 1)) < due, "{clock:?}");
         }
     }
 }

@@ -24,7 +24,7 @@ struct Write {
     name: String,
     bytes: Vec<u8>,
     /// True if a sync that covered this write failed.
-    doubtful: bool,
+    sync_failed: bool,
 }
 
 impl Disk {
@@ -37,7 +37,7 @@ impl Disk {
 
     pub(crate) fn write(&mut self, name: String, bytes: Vec<u8>) {
         self.writes += 1;
-        self.unsynced.push(Write { number: self.writes, name, bytes, doubtful: false });
+        self.unsynced.push(Write { number: self.writes, name, bytes, sync_failed: false });
     }
 
     /// Returns the number of the last write, which a sync that starts now would cover.
@@ -53,7 +53,7 @@ impl Disk {
     /// Completes a sync of the writes up to number `through`.
     pub(crate) fn synced(&mut self, through: u64) {
         for write in std::mem::take(&mut self.unsynced) {
-            if write.number > through || write.doubtful {
+            if write.number > through || write.sync_failed {
                 self.unsynced.push(write);
             } else {
                 // This write supersedes older ones with the same name.
@@ -65,7 +65,7 @@ impl Disk {
 
     /// Fails a sync of the writes up to number `through`.
     pub(crate) fn sync_failed(&mut self, through: u64) {
-        self.unsynced.iter_mut().filter(|write| write.number <= through).for_each(|write| write.doubtful = true);
+        self.unsynced.iter_mut().filter(|write| write.number <= through).for_each(|write| write.sync_failed = true);
     }
 
     /// Simulates a power failure.
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_takes_what_was_not_synced_or_not() {
+    fn crash_may_lose_unsynced_writes() {
         let mut disk = Disk::default();
         write(&mut disk, "a", 1);
         assert_eq!(disk.read("a"), Some(&[1][..]), "an unsynced write should be readable");
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_covers_what_was_written_before_it_began() {
+    fn sync_covers_only_writes_made_before_it_started() {
         let mut disk = Disk::default();
         write(&mut disk, "a", 1);
         let through = disk.last_write();
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_failed_sync_covered_has_to_be_written_anew() {
+    fn write_covered_by_failed_sync_must_be_rewritten() {
         let mut disk = Disk::default();
         write(&mut disk, "a", 1);
         disk.sync_failed(disk.last_write());

@@ -36,9 +36,9 @@ impl Rng {
     }
 
     /// Returns a number in `min..=max`, or `min` if `max` is smaller.
-    pub fn between(&mut self, least: u64, most: u64) -> u64 {
-        match most.saturating_sub(least).checked_add(1) {
-            Some(range) => least + self.bits() % range,
+    pub fn between(&mut self, min: u64, max: u64) -> u64 {
+        match max.saturating_sub(min).checked_add(1) {
+            Some(range) => min + self.bits() % range,
             None => self.bits(),
         }
     }
@@ -60,7 +60,7 @@ mod tests {
 
     /// Compares with the reference output of SplitMix64 for the seed 1234567.
     #[test]
-    fn the_numbers_of_a_seed_are_those_that_are_published() {
+    fn matches_published_reference_output() {
         let mut rng = Rng::new(1_234_567);
         let numbers: Vec<u64> = (0..5).map(|_| rng.bits()).collect();
         let published = [
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_within_their_bounds_and_all_of_them_come() {
+    fn numbers_cover_their_range_and_stay_within_bounds() {
         let mut rng = Rng::new(1);
         let mut seen = [0; 5];
         (0..1000).for_each(|_| seen[rng.between(3, 7) as usize - 3] += 1);

@@ -27,7 +27,7 @@ pub struct Campaign<'a> {
 
 /// The result of [`explore`].
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Explored<C> {
+pub struct ExplorationResult<C> {
     /// The summed statistics of all runs.
     pub total: C,
     /// The number of runs.
@@ -73,7 +73,7 @@ impl Campaign<'_> {
         Ok(seeds)
     }
 
-    fn replay(&self, seed: u64) -> String {
+    fn replay_command(&self, seed: u64) -> String {
         let Campaign { package, target, test, .. } = self;
         format!("ATOLL_SIM_SEED={seed} cargo test -p {package} {target} {test} -- --exact --nocapture")
     }
@@ -87,27 +87,27 @@ pub fn explore<C: Default + AddAssign + Debug>(
     campaign: Campaign<'_>,
     enough: impl Fn(&C) -> bool,
     run: impl Fn(Run) -> Result<C, String>,
-) -> Result<Explored<C>, String> {
-    let mut explored = Explored::<C>::default();
+) -> Result<ExplorationResult<C>, String> {
+    let mut explored = ExplorationResult::<C>::default();
     let mut attempt = |seed: u64, trace: Trace| -> Result<bool, String> {
         let outcome = catch_unwind(AssertUnwindSafe(|| run(Run { seed, trace })));
         match outcome.unwrap_or_else(|_| Err("the run panicked (see above)".into())) {
             Ok(counts) => explored.total += counts,
-            Err(wrong) => return Err(format!("seed {seed}: {wrong}\nto replay: {}", campaign.replay(seed))),
+            Err(error) => return Err(format!("seed {seed}: {error}\nto replay: {}", campaign.replay_command(seed))),
         }
         explored.runs += 1;
         Ok(enough(&explored.total))
     };
     if let Some(seed) = number("ATOLL_SIM_SEED")? {
         attempt(seed, Trace::Printed)?;
-        return Ok(Explored { is_replay: true, ..explored });
+        return Ok(ExplorationResult { is_replay: true, ..explored });
     }
     for seed in campaign.regressions()? {
         attempt(seed, Trace::Off)?;
     }
-    let asked = number("ATOLL_SIM_SECONDS")?;
-    let limit = Duration::from_secs(asked.unwrap_or(campaign.seconds));
-    let first = if asked.is_some() { Rng::fresh_seed() } else { 1 };
+    let configured = number("ATOLL_SIM_SECONDS")?;
+    let limit = Duration::from_secs(configured.unwrap_or(campaign.seconds));
+    let first = if configured.is_some() { Rng::fresh_seed() } else { 1 };
     let (began, mut seed) = (Instant::now(), first);
     while !attempt(seed, Trace::Off)? || began.elapsed() < limit {
         seed += 1;
@@ -134,17 +134,17 @@ mod tests {
     };
 
     #[test]
-    fn seeds_that_failed_once_are_run() {
+    fn parses_regression_seeds() {
         assert_eq!(CAMPAIGN.regressions(), Ok(vec![7, 9]));
-        let wrong = Campaign { regressions: "it_holds seven", ..CAMPAIGN };
-        assert!(wrong.regressions().is_err_and(|e| e.contains("it_holds seven")));
+        let error = Campaign { regressions: "it_holds seven", ..CAMPAIGN };
+        assert!(error.regressions().is_err_and(|e| e.contains("it_holds seven")));
     }
 
     #[test]
-    fn a_seed_that_fails_is_told_with_the_command_that_replays_it() {
+    fn failure_message_includes_replay_command() {
         let fails = |run: Run| if run.seed == 9 { Err("too much".to_string()) } else { Ok(1_u64) };
-        let told = explore(CAMPAIGN, |_| true, fails).map(|explored| explored.total);
+        let result = explore(CAMPAIGN, |_| true, fails).map(|explored| explored.total);
         let command = "ATOLL_SIM_SEED=9 cargo test -p atoll-sim --test world it_holds -- --exact --nocapture";
-        assert_eq!(told, Err(format!("seed 9: too much\nto replay: {command}")));
+        assert_eq!(result, Err(format!("seed 9: too much\nto replay: {command}")));
     }
 }

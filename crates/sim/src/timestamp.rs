@@ -7,7 +7,7 @@
 use crate::process::{Boot, Effect, EffectOf, Event, EventOf, Process};
 use atoll_model::{NodeId, Result, Timestamp};
 use atoll_protocol::Time;
-use atoll_protocol::timestamp::{Client, Reply, Request, Server, ServerId, Servers, WaiterId, client, server};
+use atoll_protocol::timestamp::{Client, Reply, Request, Server, ServerCount, ServerId, WaiterId, client, server};
 use std::fmt;
 
 /// The name of the disk record that stores the limit.
@@ -17,13 +17,13 @@ pub const LIMIT: &str = "limit";
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// The number of servers.
-    pub servers: Servers,
+    pub servers: ServerCount,
     /// This node's server ID, if it is a server.
     pub server: Option<ServerId>,
     /// The client options.
     pub client: client::Options,
     /// The server options.
-    pub serving: server::Options,
+    pub server_options: server::Options,
 }
 
 /// A message between nodes.
@@ -37,21 +37,21 @@ pub enum Message {
 
 /// The command that requests a timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Ask(pub WaiterId);
+pub struct RequestTimestamp(pub WaiterId);
 
 /// The progress of a timestamp request.
 #[derive(Clone, Debug)]
 pub enum Report {
     /// The request was started.
-    Asked(WaiterId),
+    Requested(WaiterId),
     /// The request completed.
-    Answered(WaiterId, Result<Timestamp>),
+    Completed(WaiterId, Result<Timestamp>),
 }
 
 /// A simulated node with a timestamp client and, optionally, a server.
 #[derive(Debug)]
 pub struct Node {
-    servers: Servers,
+    servers: ServerCount,
     client: Client,
     server: Option<Server>,
 }
@@ -59,17 +59,17 @@ pub struct Node {
 impl Process for Node {
     type Settings = Settings;
     type Message = Message;
-    type Command = Ask;
+    type Command = RequestTimestamp;
     type Report = Report;
 
     fn start(boot: Boot<'_, Settings>) -> (Node, Vec<EffectOf<Node>>) {
-        let Settings { servers, server, client, serving } = *boot.settings;
+        let Settings { servers, server, client, server_options } = *boot.settings;
         let mut node = Node { servers, client: Client::new(boot.run, servers, client), server: None };
         let mut out = vec![];
         if let Some(id) = server {
             // The simulated disk returns either a complete record or nothing.
             let limit = boot.disk.read(LIMIT).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
-            let (server, effects) = Server::open(boot.now, servers, id, limit, serving);
+            let (server, effects) = Server::open(boot.now, servers, id, limit, server_options);
             node.server = Some(server);
             serve(effects, &mut out);
         }
@@ -80,25 +80,25 @@ impl Process for Node {
         let mut out = vec![];
         match event {
             Event::Message(_, Message::Request(request)) => {
-                self.server_hears(now, server::Input::Request(request), &mut out)
+                self.step_server(now, server::Input::Request(request), &mut out)
             }
-            Event::Message(_, Message::Reply(reply)) => self.client_hears(now, client::Input::Reply(reply), &mut out),
+            Event::Message(_, Message::Reply(reply)) => self.step_client(now, client::Input::Reply(reply), &mut out),
             Event::Refused(to, Message::Request(request)) => {
-                let lost = self.servers.ids().find(|id| home(*id) == to);
+                let lost = self.servers.ids().find(|id| node_of(*id) == to);
                 let lost = lost.map(|id| client::Input::Lost(id, request.session));
-                lost.into_iter().for_each(|input| self.client_hears(now, input, &mut out));
+                lost.into_iter().for_each(|input| self.step_client(now, input, &mut out));
             }
             // The client handles this with its own timeout.
             Event::Refused(_, Message::Reply(_)) => {}
-            Event::Command(Ask(waiter)) => {
-                out.push(Effect::Report(Report::Asked(waiter)));
-                self.client_hears(now, client::Input::Ask(waiter), &mut out);
+            Event::Command(RequestTimestamp(waiter)) => {
+                out.push(Effect::Report(Report::Requested(waiter)));
+                self.step_client(now, client::Input::Request(waiter), &mut out);
             }
-            Event::Synced(limit) => self.server_hears(now, server::Input::Persisted(limit), &mut out),
-            Event::SyncFailed(limit) => self.server_hears(now, server::Input::NotPersisted(limit), &mut out),
+            Event::Synced(limit) => self.step_server(now, server::Input::Persisted(limit), &mut out),
+            Event::SyncFailed(limit) => self.step_server(now, server::Input::NotPersisted(limit), &mut out),
             Event::Alarm => {
-                self.server_hears(now, server::Input::Tick, &mut out);
-                self.client_hears(now, client::Input::Tick, &mut out);
+                self.step_server(now, server::Input::Tick, &mut out);
+                self.step_client(now, client::Input::Tick, &mut out);
             }
         }
         out
@@ -111,16 +111,16 @@ impl Process for Node {
 }
 
 impl Node {
-    fn server_hears(&mut self, now: Time, input: server::Input, out: &mut Vec<EffectOf<Node>>) {
+    fn step_server(&mut self, now: Time, input: server::Input, out: &mut Vec<EffectOf<Node>>) {
         if let Some(server) = &mut self.server {
             serve(server.step(now, input), out);
         }
     }
 
-    fn client_hears(&mut self, now: Time, input: client::Input, out: &mut Vec<EffectOf<Node>>) {
+    fn step_client(&mut self, now: Time, input: client::Input, out: &mut Vec<EffectOf<Node>>) {
         out.extend(self.client.step(now, input).into_iter().map(|effect| match effect {
-            client::Effect::Send(to, request) => Effect::Send(home(to), Message::Request(request)),
-            client::Effect::Answer(waiter, answer) => Effect::Report(Report::Answered(waiter, answer)),
+            client::Effect::Send(to, request) => Effect::Send(node_of(to), Message::Request(request)),
+            client::Effect::Respond(waiter, result) => Effect::Report(Report::Completed(waiter, result)),
         }));
     }
 }
@@ -134,13 +134,13 @@ fn serve(effects: Vec<server::Effect>, out: &mut Vec<EffectOf<Node>>) {
                 out.push(Effect::Sync(limit));
             }
             // The client gets no reply and eventually times out.
-            server::Effect::Refuse(..) => {}
+            server::Effect::Reject(..) => {}
         }
     }
 }
 
 /// Returns the node that runs a server.
-fn home(server: ServerId) -> NodeId {
+fn node_of(server: ServerId) -> NodeId {
     NodeId(u16::from(server.0))
 }
 
@@ -153,7 +153,7 @@ impl fmt::Display for Message {
     }
 }
 
-impl fmt::Display for Ask {
+impl fmt::Display for RequestTimestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ask {}", self.0.0)
     }
@@ -162,9 +162,9 @@ impl fmt::Display for Ask {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Report::Asked(waiter) => write!(f, "asked {}", waiter.0),
-            Report::Answered(waiter, Ok(timestamp)) => write!(f, "answered {} {timestamp}", waiter.0),
-            Report::Answered(waiter, Err(error)) => write!(f, "answered {} {error}", waiter.0),
+            Report::Requested(waiter) => write!(f, "asked {}", waiter.0),
+            Report::Completed(waiter, Ok(timestamp)) => write!(f, "answered {} {timestamp}", waiter.0),
+            Report::Completed(waiter, Err(error)) => write!(f, "answered {} {error}", waiter.0),
         }
     }
 }

@@ -6,7 +6,7 @@
 use crate::clock::LocalClock;
 use crate::network::{Network, between};
 use crate::process::{Boot, Effect, EffectOf, Event, EventOf, Process};
-use crate::{Disk, Faults, Moment, Rng, Trace};
+use crate::{Disk, Faults, Rng, SimTime, Trace};
 use atoll_model::NodeId;
 use atoll_protocol::Incarnation;
 use std::cmp::Ordering;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// An event that is reported to the test.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum News<R> {
+pub enum Observation<R> {
     /// A process emitted a report.
     Report(NodeId, R),
     /// A node crashed and lost its in-memory state.
@@ -56,18 +56,18 @@ impl std::ops::AddAssign for Counts {
 
 /// A simulated cluster of processes.
 pub struct World<P: Process> {
-    now: Moment,
+    now: SimTime,
     rng: Rng,
     faults: Faults,
     network: Network,
     nodes: Vec<Node<P>>,
     queue: BinaryHeap<Scheduled<P>>,
     scheduled: u64,
-    news: VecDeque<News<P::Report>>,
+    next_observation: VecDeque<Observation<P::Report>>,
     counts: Counts,
     trace: Trace,
     /// The hash of the trace, if it is hashed.
-    told: DefaultHasher,
+    trace_hash: DefaultHasher,
 }
 
 struct Node<P: Process> {
@@ -76,23 +76,23 @@ struct Node<P: Process> {
     /// The incarnation number.
     run: u32,
     running: Option<Running<P>>,
-    paused_until: Moment,
+    paused_until: SimTime,
 }
 
 struct Running<P> {
     process: P,
     clock: LocalClock,
     /// The time of the next scheduled alarm.
-    alarm: Option<Moment>,
+    alarm: Option<SimTime>,
 }
 
 struct Scheduled<P: Process> {
-    at: Moment,
+    at: SimTime,
     number: u64,
-    what: What<P>,
+    kind: EventKind<P>,
 }
 
-enum What<P: Process> {
+enum EventKind<P: Process> {
     /// A message, delivered to whichever incarnation of the node is running.
     Message {
         from: Incarnation,
@@ -110,12 +110,12 @@ enum What<P: Process> {
     },
     /// A restart after the crash of this incarnation. Ignored if the node has restarted in the meantime.
     Start(NodeId, u32),
-    Mend(Vec<(NodeId, NodeId)>),
-    Trouble(Trouble),
+    RestoreLinks(Vec<(NodeId, NodeId)>),
+    Fault(Fault),
 }
 
 #[derive(Clone, Copy)]
-enum Trouble {
+enum Fault {
     Crash,
     Pause,
     Cut,
@@ -124,28 +124,33 @@ enum Trouble {
 impl<P: Process> World<P> {
     /// Creates a simulation with one running node for each element of `settings`.
     pub fn new(seed: u64, faults: Faults, settings: Vec<P::Settings>, trace: Trace) -> World<P> {
-        let node =
-            |settings| Node { settings, disk: Disk::default(), run: 0, running: None, paused_until: Moment::default() };
+        let node = |settings| Node {
+            settings,
+            disk: Disk::default(),
+            run: 0,
+            running: None,
+            paused_until: SimTime::default(),
+        };
         let mut world = World {
-            now: Moment::default(),
+            now: SimTime::default(),
             rng: Rng::new(seed),
             faults,
-            network: Network::new(faults.weather),
+            network: Network::new(faults.network),
             nodes: settings.into_iter().map(node).collect(),
             queue: BinaryHeap::new(),
             scheduled: 0,
-            news: VecDeque::new(),
+            next_observation: VecDeque::new(),
             counts: Counts::default(),
             trace,
-            told: DefaultHasher::new(),
+            trace_hash: DefaultHasher::new(),
         };
         world.ids().for_each(|node| world.start(node));
-        [Trouble::Crash, Trouble::Pause, Trouble::Cut].into_iter().for_each(|trouble| world.expect(trouble));
+        [Fault::Crash, Fault::Pause, Fault::Cut].into_iter().for_each(|fault| world.schedule_fault(fault));
         world
     }
 
     /// Returns the simulation time.
-    pub fn now(&self) -> Moment {
+    pub fn now(&self) -> SimTime {
         self.now
     }
 
@@ -157,7 +162,7 @@ impl<P: Process> World<P> {
     /// Returns the hash of the trace so far, in [`Trace::Hashed`] mode. Runs with different events have different
     /// hashes.
     pub fn fingerprint(&self) -> Option<u64> {
-        (self.trace == Trace::Hashed).then(|| self.told.finish())
+        (self.trace == Trace::Hashed).then(|| self.trace_hash.finish())
     }
 
     /// Returns the IDs of all nodes.
@@ -178,41 +183,43 @@ impl<P: Process> World<P> {
     /// Sends a command to a node at the current time. The command is dropped if the node is down.
     pub fn command(&mut self, node: NodeId, command: P::Command) {
         let run = self.nodes[usize::from(node.0)].run;
-        self.schedule(Duration::ZERO, What::Event(node, run, Event::Command(command)));
+        self.schedule(Duration::ZERO, EventKind::Event(node, run, Event::Command(command)));
     }
 
     /// Returns the next observation that the test has not consumed yet.
-    pub fn news(&mut self) -> Option<News<P::Report>> {
-        self.news.pop_front()
+    pub fn next_observation(&mut self) -> Option<Observation<P::Report>> {
+        self.next_observation.pop_front()
     }
 
     /// Processes the next event and returns true if it is due by `until`. Otherwise advances the time to `until` and
     /// returns false.
-    pub fn step(&mut self, until: Moment) -> bool {
+    pub fn step(&mut self, until: SimTime) -> bool {
         if self.queue.peek().is_none_or(|next| next.at > until) {
             self.now = self.now.max(until);
             return false;
         }
         let Some(next) = self.queue.pop() else { return false };
         self.now = self.now.max(next.at);
-        match next.what {
-            What::Message { from, to, message } => self.arrives(from, to, message),
-            What::Event(node, run, event) => self.event(node, run, event),
-            What::Sync { node, run, number, through } => self.sync_ends(node, run, number, through),
-            What::Start(node, run) => {
+        match next.kind {
+            EventKind::Message { from, to, message } => self.deliver_message(from, to, message),
+            EventKind::Event(node, run, event) => self.event(node, run, event),
+            EventKind::Sync { node, run, number, through } => self.complete_sync(node, run, number, through),
+            EventKind::Start(node, run) => {
                 if self.nodes[usize::from(node.0)].run == run {
                     self.start(node);
                 }
             }
-            What::Mend(links) => links.into_iter().for_each(|(from, to)| self.network.mend(from, to, self.now)),
-            What::Trouble(trouble) => self.trouble(trouble),
+            EventKind::RestoreLinks(links) => {
+                links.into_iter().for_each(|(from, to)| self.network.mend(from, to, self.now))
+            }
+            EventKind::Fault(fault) => self.inject_fault(fault),
         }
         true
     }
 
     /// Stops injecting faults, restores all links and starts all stopped nodes. Current pauses run to their end.
     pub fn heal(&mut self) {
-        self.say(format_args!("fault injection stopped"));
+        self.write_trace(format_args!("fault injection stopped"));
         self.faults = self.faults.healed();
         self.network.heal();
         self.ids().for_each(|node| self.start(node));
@@ -227,8 +234,8 @@ impl<P: Process> World<P> {
         self.nodes[at].paused_until = self.now;
         self.nodes[at].disk.crash(&mut self.rng);
         self.counts.crashes += 1;
-        self.say(format_args!("{node} crashes"));
-        self.news.push_back(News::Crashed(node));
+        self.write_trace(format_args!("{node} crashes"));
+        self.next_observation.push_back(Observation::Crashed(node));
     }
 
     /// Starts the node if it is down.
@@ -245,24 +252,24 @@ impl<P: Process> World<P> {
         let now = clock.read(self.now);
         let (process, effects) = P::start(Boot { now, run, settings, disk, seed });
         *running = Some(Running { process, clock, alarm: None });
-        self.say(format_args!("{node} starts as {run}"));
-        self.news.push_back(News::Started(node));
-        self.carry_out(node, effects);
+        self.write_trace(format_args!("{node} starts as {run}"));
+        self.next_observation.push_back(Observation::Started(node));
+        self.execute_effects(node, effects);
     }
 
-    fn schedule(&mut self, after: Duration, what: What<P>) {
+    fn schedule(&mut self, after: Duration, kind: EventKind<P>) {
         self.scheduled += 1;
-        self.queue.push(Scheduled { at: self.now + after, number: self.scheduled, what });
+        self.queue.push(Scheduled { at: self.now + after, number: self.scheduled, kind });
     }
 
-    fn say(&mut self, what: fmt::Arguments<'_>) {
+    fn write_trace(&mut self, what: fmt::Arguments<'_>) {
         match self.trace {
             Trace::Off => {}
             Trace::Printed => println!("{} {what}", self.now),
             Trace::Hashed => {
-                self.told.write_u64(self.now.0);
+                self.trace_hash.write_u64(self.now.0);
                 // Writing to a hasher cannot fail.
-                let _ = fmt::write(&mut Hashed(&mut self.told), what);
+                let _ = fmt::write(&mut Hashed(&mut self.trace_hash), what);
             }
         }
     }
@@ -270,21 +277,21 @@ impl<P: Process> World<P> {
     // Processes.
 
     /// Delivers a message to a node.
-    fn arrives(&mut self, from: Incarnation, to: NodeId, message: P::Message) {
+    fn deliver_message(&mut self, from: Incarnation, to: NodeId, message: P::Message) {
         let node = &self.nodes[usize::from(to.0)];
         if node.running.is_none() {
             return self.refuse(from, to, message);
         }
         if self.now < node.paused_until {
             let rest = node.paused_until - self.now;
-            return self.schedule(rest, What::Message { from, to, message });
+            return self.schedule(rest, EventKind::Message { from, to, message });
         }
         if self.network.is_cut(from.node, to) {
             self.counts.lost += 1;
             return;
         }
         self.counts.arrived += 1;
-        self.take(to, Event::Message(from.node, message));
+        self.dispatch(to, Event::Message(from.node, message));
     }
 
     /// Drops a message to a stopped node. In half of the cases, the sending incarnation is notified.
@@ -293,7 +300,7 @@ impl<P: Process> World<P> {
         if self.rng.chance(500)
             && let Some(delay) = self.network.delays(to, from.node, &mut self.rng).first()
         {
-            self.schedule(*delay, What::Event(from.node, from.run, Event::Refused(to, message)));
+            self.schedule(*delay, EventKind::Event(from.node, from.run, Event::Refused(to, message)));
         }
     }
 
@@ -303,7 +310,7 @@ impl<P: Process> World<P> {
         let Some(running) = node.running.as_mut().filter(|_| node.run == run) else { return };
         if self.now < node.paused_until {
             let rest = node.paused_until - self.now;
-            return self.schedule(rest, What::Event(id, run, event));
+            return self.schedule(rest, EventKind::Event(id, run, event));
         }
         if matches!(event, Event::Alarm) {
             // Ignore an alarm that was superseded by an earlier one. Treating it as the current alarm would schedule
@@ -317,18 +324,18 @@ impl<P: Process> World<P> {
                 return self.set_alarm(id);
             }
         }
-        self.take(id, event);
+        self.dispatch(id, event);
     }
 
     /// Passes an event to the node's process and executes the resulting effects.
-    fn take(&mut self, id: NodeId, event: EventOf<P>) {
-        self.say(format_args!("{id} <- {}", Told(&event)));
+    fn dispatch(&mut self, id: NodeId, event: EventOf<P>) {
+        self.write_trace(format_args!("{id} <- {}", TracedEvent(&event)));
         let Some(running) = &mut self.nodes[usize::from(id.0)].running else { return };
         let effects = running.process.step(running.clock.read(self.now), event);
-        self.carry_out(id, effects);
+        self.execute_effects(id, effects);
     }
 
-    fn carry_out(&mut self, id: NodeId, effects: Vec<EffectOf<P>>) {
+    fn execute_effects(&mut self, id: NodeId, effects: Vec<EffectOf<P>>) {
         for effect in effects {
             match effect {
                 Effect::Send(to, message) => self.send(id, to, message),
@@ -337,11 +344,11 @@ impl<P: Process> World<P> {
                     let node = &self.nodes[usize::from(id.0)];
                     let (run, through) = (node.run, node.disk.last_write());
                     let after = between(self.faults.sync_fastest, self.faults.sync_slowest, &mut self.rng);
-                    self.schedule(after, What::Sync { node: id, run, number, through });
+                    self.schedule(after, EventKind::Sync { node: id, run, number, through });
                 }
                 Effect::Report(report) => {
-                    self.say(format_args!("{id}: {report}"));
-                    self.news.push_back(News::Report(id, report));
+                    self.write_trace(format_args!("{id}: {report}"));
+                    self.next_observation.push_back(Observation::Report(id, report));
                 }
             }
         }
@@ -352,11 +359,11 @@ impl<P: Process> World<P> {
         let delays = self.network.delays(from, to, &mut self.rng);
         if delays.is_empty() {
             self.counts.lost += 1;
-            self.say(format_args!("{from} -> {to} lost: {message}"));
+            self.write_trace(format_args!("{from} -> {to} lost: {message}"));
         }
         let from = Incarnation { node: from, run: self.nodes[usize::from(from.0)].run };
         for delay in delays {
-            self.schedule(delay, What::Message { from, to, message: message.clone() });
+            self.schedule(delay, EventKind::Message { from, to, message: message.clone() });
         }
     }
 
@@ -366,16 +373,16 @@ impl<P: Process> World<P> {
         let node = &mut self.nodes[usize::from(id.0)];
         let Some(running) = &mut node.running else { return };
         let Some(due) = running.process.wake_at() else { return };
-        let at = running.clock.when(due).max(self.now);
+        let at = running.clock.sim_time_of(due).max(self.now);
         if running.alarm.is_none_or(|alarm| at < alarm) {
             running.alarm = Some(at);
             let run = node.run;
-            self.schedule(at - self.now, What::Event(id, run, Event::Alarm));
+            self.schedule(at - self.now, EventKind::Event(id, run, Event::Alarm));
         }
     }
 
     /// Completes a sync. The disk keeps working while the process is paused.
-    fn sync_ends(&mut self, id: NodeId, run: u32, number: u64, through: u64) {
+    fn complete_sync(&mut self, id: NodeId, run: u32, number: u64, through: u64) {
         let failed = self.rng.chance(self.faults.sync_failures);
         let node = &mut self.nodes[usize::from(id.0)];
         // A crash cancels the sync.
@@ -396,57 +403,57 @@ impl<P: Process> World<P> {
     // Fault injection.
 
     /// Schedules the next fault of the given kind.
-    fn expect(&mut self, trouble: Trouble) {
-        let often = match trouble {
-            Trouble::Crash => self.faults.crashes,
-            Trouble::Pause => self.faults.pauses,
-            Trouble::Cut => self.faults.cuts,
+    fn schedule_fault(&mut self, fault: Fault) {
+        let schedule = match fault {
+            Fault::Crash => self.faults.crashes,
+            Fault::Pause => self.faults.pauses,
+            Fault::Cut => self.faults.cuts,
         };
-        if let Some(often) = often {
-            let pause = often.pause(&mut self.rng);
-            self.schedule(pause, What::Trouble(trouble));
+        if let Some(schedule) = schedule {
+            let pause = schedule.next_interval(&mut self.rng);
+            self.schedule(pause, EventKind::Fault(fault));
         }
     }
 
-    fn trouble(&mut self, trouble: Trouble) {
+    fn inject_fault(&mut self, fault: Fault) {
         let node = self.any_node();
-        match trouble {
-            Trouble::Crash => {
-                if let Some(often) = self.faults.crashes {
+        match fault {
+            Fault::Crash => {
+                if let Some(schedule) = self.faults.crashes {
                     let node = self.victim().unwrap_or(node);
-                    let length = often.length(&mut self.rng);
+                    let length = schedule.length(&mut self.rng);
                     if self.is_up(node) {
                         self.crash(node);
-                        self.schedule(length, What::Start(node, self.nodes[usize::from(node.0)].run));
+                        self.schedule(length, EventKind::Start(node, self.nodes[usize::from(node.0)].run));
                     }
                 }
             }
-            Trouble::Pause => {
-                if let Some(often) = self.faults.pauses {
-                    let length = often.length(&mut self.rng);
+            Fault::Pause => {
+                if let Some(schedule) = self.faults.pauses {
+                    let length = schedule.length(&mut self.rng);
                     if self.is_up(node) {
-                        self.say(format_args!("{node} pauses for {length:?}"));
+                        self.write_trace(format_args!("{node} pauses for {length:?}"));
                         self.counts.pauses += 1;
                         let paused = &mut self.nodes[usize::from(node.0)].paused_until;
                         *paused = (*paused).max(self.now + length);
                     }
                 }
             }
-            Trouble::Cut => {
-                if let Some(often) = self.faults.cuts {
-                    let length = often.length(&mut self.rng);
+            Fault::Cut => {
+                if let Some(schedule) = self.faults.cuts {
+                    let length = schedule.length(&mut self.rng);
                     let links = self.any_links(node);
                     if !links.is_empty() {
-                        self.say(format_args!("cut for {length:?}: {links:?}"));
+                        self.write_trace(format_args!("cut for {length:?}: {links:?}"));
                         self.counts.cuts += 1;
                         let until = self.now + length;
                         links.iter().for_each(|(from, to)| self.network.cut(*from, *to, until));
-                        self.schedule(length, What::Mend(links));
+                        self.schedule(length, EventKind::RestoreLinks(links));
                     }
                 }
             }
         }
-        self.expect(trouble);
+        self.schedule_fault(fault);
     }
 
     /// In half of the cases, chooses a node with unsynced writes as the crash victim.
@@ -487,9 +494,9 @@ impl fmt::Write for Hashed<'_> {
 }
 
 /// Formats an event for the trace.
-struct Told<'a, M, C>(&'a Event<M, C>);
+struct TracedEvent<'a, M, C>(&'a Event<M, C>);
 
-impl<M: fmt::Display, C: fmt::Display> fmt::Display for Told<'_, M, C> {
+impl<M: fmt::Display, C: fmt::Display> fmt::Display for TracedEvent<'_, M, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Event::Message(from, message) => write!(f, "{from}: {message}"),

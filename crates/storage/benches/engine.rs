@@ -5,7 +5,7 @@ use atoll_model::{
     Column, ColumnId, Fragment, FragmentBounds, FragmentId, Fragmentation, Index, IndexId, ReadBalance, RelationId,
     Replication, Result, SiteId, SqlType, Table, Value,
 };
-use atoll_storage::rows::{At, Change, ScanPlan, TableCodec};
+use atoll_storage::rows::{Change, ScanPlan, TableCodec, WriteContext};
 use atoll_storage::{LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -80,9 +80,9 @@ fn row(i: i64) -> Vec<Value> {
     ]
 }
 
-fn report(what: &str, count: u64, took: Duration) {
-    let rate = count as f64 / took.as_secs_f64();
-    println!("{what:<52} {rate:>12.0}/s  {:>9.3} us each", took.as_secs_f64() * 1e6 / count as f64);
+fn report(label: &str, count: u64, elapsed: Duration) {
+    let rate = count as f64 / elapsed.as_secs_f64();
+    println!("{label:<52} {rate:>12.0}/s  {:>9.3} us each", elapsed.as_secs_f64() * 1e6 / count as f64);
 }
 
 fn plan(columns: Vec<usize>) -> ScanPlan {
@@ -104,7 +104,7 @@ async fn load(store: &Store, space: &Arc<Space>, codec: &TableCodec, fragment: u
         let txn = store.begin(TxnOptions::default());
         for part in (from..(from + chunk).min(ROWS)).collect::<Vec<_>>().chunks(1000) {
             let changes: Vec<Change> = part.iter().map(|i| Change::Insert(row(*i))).collect();
-            codec.apply(At { txn: &txn, space, fragment, wait: WAIT }, &changes).await?;
+            codec.apply(WriteContext { txn: &txn, space, fragment, wait: WAIT }, &changes).await?;
         }
         let commit = Instant::now();
         txn.commit().await?;
@@ -115,7 +115,7 @@ async fn load(store: &Store, space: &Arc<Space>, codec: &TableCodec, fragment: u
 }
 
 fn scans(store: &Store, space: &Arc<Space>, codec: &Arc<TableCodec>, fragment: u32, state: &str) -> Result<()> {
-    for (what, columns) in
+    for (label, columns) in
         [("count", vec![]), ("one integer", vec![1]), ("all six columns", (0..6).collect::<Vec<_>>())]
     {
         let txn = store.begin(TxnOptions::default());
@@ -125,7 +125,7 @@ fn scans(store: &Store, space: &Arc<Space>, codec: &Arc<TableCodec>, fragment: u
             rows += batch?.num_rows();
         }
         assert_eq!(rows as i64, ROWS);
-        report(&format!("scan, {what}, {state}"), ROWS as u64, began.elapsed());
+        report(&format!("scan, {label}, {state}"), ROWS as u64, began.elapsed());
     }
     Ok(())
 }
@@ -143,7 +143,7 @@ fn gets(store: &Store, space: &Arc<Space>, codec: &TableCodec, fragment: u32, st
 }
 
 /// Runs a TPC-B-like transaction: three locked updates of existing rows and one insert.
-async fn small(txn: &Txn, space: &Arc<Space>, client: u64, n: u64) -> Result<()> {
+async fn small_transaction(txn: &Txn, space: &Arc<Space>, client: u64, n: u64) -> Result<()> {
     for part in 0..3u64 {
         let key = ((client << 40) | (part << 32) | (n % 1000)).to_be_bytes();
         txn.lock(1, &key, LockMode::Exclusive, WAIT).await?;
@@ -162,7 +162,7 @@ async fn writes(store: &Store, space: &Arc<Space>) -> Result<()> {
         let began = Instant::now();
         for n in 0..COUNT {
             let txn = store.begin(TxnOptions::default());
-            small(&txn, space, 0, n).await?;
+            small_transaction(&txn, space, 0, n).await?;
             txn.rollback();
         }
         best = best.min(began.elapsed());
@@ -181,7 +181,7 @@ async fn commits(store: &Arc<Store>, space: &Arc<Space>, clients: u64, durable: 
             let mut n = 0u64;
             while began.elapsed() < Duration::from_secs(2) {
                 let txn = store.begin(TxnOptions { synchronous_commit: durable, ..TxnOptions::default() });
-                small(&txn, &space, client, n).await?;
+                small_transaction(&txn, &space, client, n).await?;
                 txn.commit().await?;
                 n += 1;
             }

@@ -7,5 +7,5 @@ pub mod kv;
 pub mod rows;
 
 pub use kv::{
-    FragmentSize, Isolation, LockMode, LockWait, Slice, Space, Store, StoreOptions, Stored, Txn, TxnOptions, View,
+    FragmentSize, Isolation, LockMode, LockWait, Slice, Space, Store, StoreOptions, StoredValue, Txn, TxnOptions, View,
 };

@@ -6,7 +6,7 @@ use atoll_model::{
     Column, ColumnId, ErrorKind, Fragment, FragmentBounds, FragmentId, Fragmentation, ReadBalance, RelationId,
     Replication, SiteId, SqlType, Table, Value,
 };
-use atoll_storage::rows::{At, Batches, Change, ColumnCache, ScanPlan, TableCodec};
+use atoll_storage::rows::{Batches, Change, ColumnCache, ScanPlan, TableCodec, WriteContext};
 use atoll_storage::{Isolation, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
 use rand::{Rng, SeedableRng};
 use std::ops::Bound;
@@ -58,7 +58,7 @@ fn codec() -> Result<Arc<TableCodec>, atoll_model::Error> {
     Ok(Arc::new(TableCodec::new(Arc::new(table))?))
 }
 
-fn whole(columns: &[usize]) -> ScanPlan {
+fn full_scan(columns: &[usize]) -> ScanPlan {
     ScanPlan {
         columns: columns.to_vec(),
         index: 0,
@@ -70,7 +70,7 @@ fn whole(columns: &[usize]) -> ScanPlan {
     }
 }
 
-struct World {
+struct Fixture {
     _dir: tempfile::TempDir,
     store: Store,
     space: Arc<Space>,
@@ -78,43 +78,43 @@ struct World {
     cache: Arc<ColumnCache>,
 }
 
-impl World {
-    fn new(capacity: u64) -> Result<World, Box<dyn std::error::Error>> {
+impl Fixture {
+    fn new(capacity: u64) -> Result<Fixture, Box<dyn std::error::Error>> {
         let dir = tempfile::tempdir()?;
         let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
         let space = store.space("main")?;
-        Ok(World { _dir: dir, store, space, codec: codec()?, cache: ColumnCache::new(capacity) })
+        Ok(Fixture { _dir: dir, store, space, codec: codec()?, cache: ColumnCache::new(capacity) })
     }
 
     fn begin(&self, isolation: Isolation) -> Txn {
         self.store.begin(TxnOptions { isolation, synchronous_commit: false, ..TxnOptions::default() })
     }
 
-    fn cached(
+    fn scan_cached(
         &self,
         txn: &Txn,
         fragment: u32,
         columns: &[usize],
     ) -> Result<(Vec<RecordBatch>, bool), atoll_model::Error> {
-        let plan = whole(columns);
+        let plan = full_scan(columns);
         let batches = self.codec.scan_cached(txn, &self.store, &self.space, fragment, &plan, &self.cache)?;
-        let kept = matches!(&batches, Batches::Columns(_));
-        Ok((batches.collect::<Result<_, _>>()?, kept))
+        let used_cache = matches!(&batches, Batches::Columns(_));
+        Ok((batches.collect::<Result<_, _>>()?, used_cache))
     }
 
     fn check(&self, txn: &Txn, fragment: u32, columns: &[usize]) -> TestResult {
         let expected: Vec<RecordBatch> =
-            self.codec.scan(txn, &self.space, fragment, &whole(columns))?.collect::<Result<_, _>>()?;
+            self.codec.scan(txn, &self.space, fragment, &full_scan(columns))?.collect::<Result<_, _>>()?;
         // Scan twice: the first scan fills the cache and the second hits it.
         for _ in 0..2 {
-            let (found, _) = self.cached(txn, fragment, columns)?;
+            let (found, _) = self.scan_cached(txn, fragment, columns)?;
             assert_eq!(found, expected, "columns {columns:?} of fragment {fragment}");
         }
         Ok(())
     }
 
     async fn write(&self, txn: &Txn, fragment: u32, changes: &[Change]) -> Result<(), atoll_model::Error> {
-        let at = At { txn, space: &self.space, fragment, wait: LockWait::Timeout(Duration::from_secs(10)) };
+        let at = WriteContext { txn, space: &self.space, fragment, wait: LockWait::Timeout(Duration::from_secs(10)) };
         self.codec.apply(at, changes).await
     }
 }
@@ -125,12 +125,12 @@ fn row(id: i64, n: i64) -> Vec<Value> {
 
 /// Interleaves commits, open snapshots and uncommitted writes at random. Every cached scan must equal the row scan.
 #[tokio::test]
-async fn answers_as_the_rows_do() -> TestResult {
-    let world = World::new(64 << 20)?;
+async fn cached_scans_match_row_scans() -> TestResult {
+    let fixture = Fixture::new(64 << 20)?;
     for fragment in [1, 2] {
-        let txn = world.begin(Isolation::ReadCommitted);
+        let txn = fixture.begin(Isolation::ReadCommitted);
         let rows: Vec<Change> = (0..9_000).map(|id| Change::Insert(row(id * 10, id))).collect();
-        world.write(&txn, fragment, &rows).await?;
+        fixture.write(&txn, fragment, &rows).await?;
         txn.commit().await?;
     }
     let mut random = rand::rngs::SmallRng::seed_from_u64(7);
@@ -139,11 +139,11 @@ async fn answers_as_the_rows_do() -> TestResult {
     for step in 0..60 {
         match random.random_range(0..4) {
             0 => {
-                let txn = world.begin(Isolation::ReadCommitted);
+                let txn = fixture.begin(Isolation::ReadCommitted);
                 let id = random.random_range(0..90_000);
                 let fragment = random.random_range(1..3);
-                if world.codec.get(&txn, &world.space, fragment, &[Value::Int8(id)])?.is_none() {
-                    world.write(&txn, fragment, &[Change::Insert(row(id, step))]).await?;
+                if fixture.codec.get(&txn, &fixture.space, fragment, &[Value::Int8(id)])?.is_none() {
+                    fixture.write(&txn, fragment, &[Change::Insert(row(id, step))]).await?;
                 }
                 if random.random_bool(0.3) {
                     txn.rollback();
@@ -151,54 +151,54 @@ async fn answers_as_the_rows_do() -> TestResult {
                     txn.commit().await?;
                 }
             }
-            1 if open.len() < 4 => open.push(world.begin(Isolation::RepeatableRead)),
+            1 if open.len() < 4 => open.push(fixture.begin(Isolation::RepeatableRead)),
             1 => drop(open.swap_remove(random.random_range(0..4))),
             2 => {
                 // Uncommitted writes are visible only to the transaction that made them.
-                let txn = world.begin(Isolation::ReadCommitted);
-                world.write(&txn, 1, &[Change::Insert(row(1_000_000 + step, step))]).await?;
-                world.check(&txn, 1, &[0, 1])?;
-                world.check(&world.begin(Isolation::ReadCommitted), 1, &[0, 1])?;
+                let txn = fixture.begin(Isolation::ReadCommitted);
+                fixture.write(&txn, 1, &[Change::Insert(row(1_000_000 + step, step))]).await?;
+                fixture.check(&txn, 1, &[0, 1])?;
+                fixture.check(&fixture.begin(Isolation::ReadCommitted), 1, &[0, 1])?;
                 txn.rollback();
             }
             _ => {}
         }
         let columns = choices[random.random_range(0..choices.len())];
-        world.check(&world.begin(Isolation::ReadCommitted), random.random_range(1..3), columns)?;
+        fixture.check(&fixture.begin(Isolation::ReadCommitted), random.random_range(1..3), columns)?;
         for txn in &open {
-            world.check(txn, random.random_range(1..3), columns)?;
+            fixture.check(txn, random.random_range(1..3), columns)?;
         }
     }
-    let (_, kept) = world.cached(&world.begin(Isolation::ReadCommitted), 1, &[0])?;
-    assert!(kept, "a scan of an idle fragment should use the cache");
+    let (_, used_cache) = fixture.scan_cached(&fixture.begin(Isolation::ReadCommitted), 1, &[0])?;
+    assert!(used_cache, "a scan of an idle fragment should use the cache");
     Ok(())
 }
 
 /// The sum over a cached column stays constant while a writer transfers amounts between rows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sums_stay_while_amounts_move() -> TestResult {
+async fn cached_sum_is_constant_during_transfers() -> TestResult {
     const ROWS: i64 = 10_000;
-    let world = Arc::new(World::new(64 << 20)?);
-    let txn = world.begin(Isolation::ReadCommitted);
+    let fixture = Arc::new(Fixture::new(64 << 20)?);
+    let txn = fixture.begin(Isolation::ReadCommitted);
     let rows: Vec<Change> = (0..ROWS).map(|id| Change::Insert(row(id, 100))).collect();
-    world.write(&txn, 1, &rows).await?;
+    fixture.write(&txn, 1, &rows).await?;
     txn.commit().await?;
     let stop = Arc::new(AtomicBool::new(false));
     let writer = {
-        let (world, stop) = (world.clone(), stop.clone());
+        let (fixture, stop) = (fixture.clone(), stop.clone());
         tokio::spawn(async move {
             let mut moved = 0_i64;
             while !stop.load(Ordering::Relaxed) {
                 let (from, to) = (moved % ROWS, (moved * 7 + 1) % ROWS);
-                let txn = world.begin(Isolation::ReadCommitted);
-                let read = |id: i64| world.codec.get(&txn, &world.space, 1, &[Value::Int8(id)]);
+                let txn = fixture.begin(Isolation::ReadCommitted);
+                let read = |id: i64| fixture.codec.get(&txn, &fixture.space, 1, &[Value::Int8(id)]);
                 let (Some(a), Some(b)) = (read(from)?, read(to)?) else { break };
                 if from != to {
                     let amount = |row: &[Value], by: i64| row[1].as_i64().map_or(Value::Null, |n| Value::Int8(n + by));
                     let (mut a2, mut b2) = (a.clone(), b.clone());
                     (a2[1], b2[1]) = (amount(&a, -1), amount(&b, 1));
                     let changes = [Change::Update { old: a, new: a2 }, Change::Update { old: b, new: b2 }];
-                    world.write(&txn, 1, &changes).await?;
+                    fixture.write(&txn, 1, &changes).await?;
                     txn.commit().await?;
                 }
                 moved += 1;
@@ -209,9 +209,9 @@ async fn sums_stay_while_amounts_move() -> TestResult {
     let until = std::time::Instant::now() + Duration::from_secs(2);
     let mut through_cache = 0;
     while std::time::Instant::now() < until {
-        let txn = world.begin(Isolation::ReadCommitted);
-        let (batches, kept) = world.cached(&txn, 1, &[1])?;
-        through_cache += usize::from(kept);
+        let txn = fixture.begin(Isolation::ReadCommitted);
+        let (batches, used_cache) = fixture.scan_cached(&txn, 1, &[1])?;
+        through_cache += usize::from(used_cache);
         let sum: i64 = batches.iter().map(|b| -> i64 { numbers(b).values().iter().sum() }).sum();
         assert_eq!(sum, ROWS * 100);
         tokio::task::yield_now().await;
@@ -229,15 +229,15 @@ fn numbers(batch: &RecordBatch) -> &Int64Array {
 /// Reads from the cache are included in the read set of a serializable transaction.
 #[tokio::test]
 async fn reads_from_the_cache_are_validated() -> TestResult {
-    let world = World::new(64 << 20)?;
-    let txn = world.begin(Isolation::ReadCommitted);
-    world.write(&txn, 1, &[Change::Insert(row(1, 1)), Change::Insert(row(2, 2))]).await?;
+    let fixture = Fixture::new(64 << 20)?;
+    let txn = fixture.begin(Isolation::ReadCommitted);
+    fixture.write(&txn, 1, &[Change::Insert(row(1, 1)), Change::Insert(row(2, 2))]).await?;
     txn.commit().await?;
-    world.check(&world.begin(Isolation::ReadCommitted), 1, &[1])?;
-    let (a, b) = (world.begin(Isolation::Serializable), world.begin(Isolation::Serializable));
+    fixture.check(&fixture.begin(Isolation::ReadCommitted), 1, &[1])?;
+    let (a, b) = (fixture.begin(Isolation::Serializable), fixture.begin(Isolation::Serializable));
     for (txn, id) in [(&a, 10), (&b, 20)] {
-        assert!(world.cached(txn, 1, &[1])?.1);
-        world.write(txn, 1, &[Change::Insert(row(id, id))]).await?;
+        assert!(fixture.scan_cached(txn, 1, &[1])?.1);
+        fixture.write(txn, 1, &[Change::Insert(row(id, id))]).await?;
     }
     a.commit().await?;
     let error = b.commit().await.err().ok_or("write skew was not detected")?;
@@ -247,15 +247,15 @@ async fn reads_from_the_cache_are_validated() -> TestResult {
 
 /// Scans are correct if the cache is disabled or too small to hold a column.
 #[tokio::test]
-async fn small_caches_answer_too() -> TestResult {
+async fn scans_are_correct_with_small_cache() -> TestResult {
     for capacity in [0, 10_000] {
-        let world = World::new(capacity)?;
-        let txn = world.begin(Isolation::ReadCommitted);
+        let fixture = Fixture::new(capacity)?;
+        let txn = fixture.begin(Isolation::ReadCommitted);
         let rows: Vec<Change> = (0..9_000).map(|id| Change::Insert(row(id, id))).collect();
-        world.write(&txn, 2, &rows).await?;
+        fixture.write(&txn, 2, &rows).await?;
         txn.commit().await?;
-        world.check(&world.begin(Isolation::ReadCommitted), 2, &[0, 2])?;
-        world.check(&world.begin(Isolation::ReadCommitted), 2, &[])?;
+        fixture.check(&fixture.begin(Isolation::ReadCommitted), 2, &[0, 2])?;
+        fixture.check(&fixture.begin(Isolation::ReadCommitted), 2, &[])?;
     }
     Ok(())
 }
@@ -263,17 +263,17 @@ async fn small_caches_answer_too() -> TestResult {
 /// A rolled-back `ADD COLUMN` leaves its id to the next new column, and the fragment's version stays the same.
 #[tokio::test]
 async fn a_reused_column_id_does_not_hit_the_cache() -> TestResult {
-    let mut world = World::new(64 << 20)?;
-    let txn = world.begin(Isolation::ReadCommitted);
-    world.write(&txn, 1, &[Change::Insert(row(1, 1))]).await?;
+    let mut fixture = Fixture::new(64 << 20)?;
+    let txn = fixture.begin(Isolation::ReadCommitted);
+    fixture.write(&txn, 1, &[Change::Insert(row(1, 1))]).await?;
     txn.commit().await?;
-    let original = world.codec.table().clone();
+    let original = fixture.codec.table().clone();
     for missing in [Value::Int8(5), Value::Int8(7), Value::Null] {
         let mut table = (*original).clone();
         let added = Column { id: ColumnId(4), name: "added".into(), missing, ..table.columns[1].clone() };
         table.columns.push(added);
-        world.codec = Arc::new(TableCodec::new(Arc::new(table))?);
-        world.check(&world.begin(Isolation::ReadCommitted), 1, &[3])?;
+        fixture.codec = Arc::new(TableCodec::new(Arc::new(table))?);
+        fixture.check(&fixture.begin(Isolation::ReadCommitted), 1, &[3])?;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use atoll_model::{
     Column, ColumnId, ErrorKind, Fragment, FragmentBounds, FragmentId, Fragmentation, Index, IndexId, ReadBalance,
     RelationId, Replication, Row, SiteId, SqlType, Table, Value,
 };
-use atoll_storage::rows::{At, Change, ScanPlan, TableCodec};
+use atoll_storage::rows::{Change, ScanPlan, TableCodec, WriteContext};
 use atoll_storage::{Isolation, LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -72,7 +72,7 @@ fn codec(table: Table) -> Arc<TableCodec> {
     Arc::new(TableCodec::new(Arc::new(table)).expect("layout"))
 }
 
-fn all(columns: usize) -> ScanPlan {
+fn scan_all(columns: usize) -> ScanPlan {
     ScanPlan {
         columns: (0..columns).collect(),
         index: 0,
@@ -99,8 +99,8 @@ fn ints(batches: &[RecordBatch], at: usize) -> Vec<Option<i32>> {
     batches.iter().flat_map(column).collect()
 }
 
-fn at<'a>(txn: &'a Txn, space: &'a Arc<Space>) -> At<'a> {
-    At { txn, space, fragment: FRAGMENT, wait: WAIT }
+fn with_isolation<'a>(txn: &'a Txn, space: &'a Arc<Space>) -> WriteContext<'a> {
+    WriteContext { txn, space, fragment: FRAGMENT, wait: WAIT }
 }
 
 fn scan(
@@ -192,8 +192,8 @@ proptest! {
         let changes: Vec<_> = values.iter().enumerate()
             .map(|(k, v)| Change::Insert(vec![Value::Int4(k as i32), v.clone()]))
             .collect();
-        runtime.block_on(codec.apply(at(&txn, &space), &changes)).expect("apply");
-        let batches = scan(&codec, &txn, &space, &all(2)).expect("scan");
+        runtime.block_on(codec.apply(with_isolation(&txn, &space), &changes)).expect("apply");
+        let batches = scan(&codec, &txn, &space, &scan_all(2)).expect("scan");
         let mut n = 0;
         for batch in &batches {
             prop_assert_eq!(batch.schema().field(1).clone(), ty.field("v", true));
@@ -203,7 +203,7 @@ proptest! {
                 let single = array.slice(row, 1);
                 let row = codec.get(&txn, &space, FRAGMENT, &[Value::Int4(n as i32)]).expect("get").expect("row");
                 prop_assert!(same(&row[1], &values[n]));
-                prop_assert!(shows(&single, &values[n]), "{:?} {:?}", single, values[n]);
+                prop_assert!(array_equals(&single, &values[n]), "{:?} {:?}", single, values[n]);
                 n += 1;
             }
         }
@@ -212,7 +212,7 @@ proptest! {
 }
 
 /// Returns true if the single element of `array` equals `value`.
-fn shows(array: &dyn Array, value: &Value) -> bool {
+fn array_equals(array: &dyn Array, value: &Value) -> bool {
     use arrow_array::cast::AsArray;
     use arrow_array::types::*;
     match value {
@@ -231,13 +231,13 @@ fn shows(array: &dyn Array, value: &Value) -> bool {
         Value::Timestamp(v) | Value::TimestampTz(v) => array.as_primitive::<TimestampMicrosecondType>().value(0) == *v,
         Value::Array(items) => {
             let list = array.as_list::<i32>().value(0);
-            list.len() == items.len() && items.iter().enumerate().all(|(i, v)| shows(&list.slice(i, 1), v))
+            list.len() == items.len() && items.iter().enumerate().all(|(i, v)| array_equals(&list.slice(i, 1), v))
         }
     }
 }
 
 #[tokio::test]
-async fn columns_come_and_go() -> TestResult {
+async fn reads_rows_after_adding_and_dropping_columns() -> TestResult {
     let (_dir, store, space) = store()?;
     let v1 = codec(table(
         vec![
@@ -250,7 +250,7 @@ async fn columns_come_and_go() -> TestResult {
     ));
     let txn = store.begin(TxnOptions::default());
     let old = vec![Value::Int4(1), Value::Text("dropped".into()), Value::Int4(5)];
-    v1.apply(at(&txn, &space), &[Change::Insert(old)]).await?;
+    v1.apply(with_isolation(&txn, &space), &[Change::Insert(old)]).await?;
     // Simulate `DROP COLUMN gone, ADD COLUMN added text[] DEFAULT '{x,NULL}'`.
     let missing = Value::Array(vec![Value::Text("x".into()), Value::Null]);
     let mut added = column(3, "added", SqlType::Array(Box::new(SqlType::Text)), false);
@@ -261,19 +261,19 @@ async fn columns_come_and_go() -> TestResult {
         vec![],
     ));
     let new = vec![Value::Int4(2), Value::Int4(6), Value::Null];
-    v2.apply(at(&txn, &space), &[Change::Insert(new.clone())]).await?;
+    v2.apply(with_isolation(&txn, &space), &[Change::Insert(new.clone())]).await?;
     let kept = vec![Value::Int4(1), Value::Int4(5), missing.clone()];
     assert_eq!(v2.get(&txn, &space, FRAGMENT, &[Value::Int4(1)])?, Some(kept));
     assert_eq!(v2.get(&txn, &space, FRAGMENT, &[Value::Int4(2)])?, Some(new));
-    let batches = scan(&v2, &txn, &space, &all(3))?;
+    let batches = scan(&v2, &txn, &space, &scan_all(3))?;
     assert_eq!(ints(&batches, 1), [Some(5), Some(6)]);
-    assert!(shows(&batches[0].column(2).slice(0, 1), &missing));
+    assert!(array_equals(&batches[0].column(2).slice(0, 1), &missing));
     assert!(batches[0].column(2).is_null(1));
     Ok(())
 }
 
 #[tokio::test]
-async fn keys_and_unique_values_stay_unique() -> TestResult {
+async fn enforces_primary_key_and_unique_indexes() -> TestResult {
     let (_dir, store, space) = store()?;
     let t = codec(table(
         vec![
@@ -290,15 +290,16 @@ async fn keys_and_unique_values_stay_unique() -> TestResult {
     let txn = store.begin(TxnOptions::default());
     let rows = [row(1, Some("a"), 10), row(2, Some("b"), 10), row(3, None, 20), row(4, None, 20)];
     let inserts: Vec<_> = rows.iter().cloned().map(Change::Insert).collect();
-    t.apply(at(&txn, &space), &inserts).await?;
+    t.apply(with_isolation(&txn, &space), &inserts).await?;
     txn.commit().await?;
     assert_eq!(store.fragment_size(&space, FRAGMENT).rows, 4);
 
     let txn = store.begin(TxnOptions::default());
-    let error = t.apply(at(&txn, &space), &[Change::Insert(row(1, Some("z"), 0))]).await.expect_err("key");
+    let error = t.apply(with_isolation(&txn, &space), &[Change::Insert(row(1, Some("z"), 0))]).await.expect_err("key");
     assert_eq!((error.kind(), error.constraint_name()), (ErrorKind::UniqueViolation, Some("t_pkey")));
     assert_eq!(error.detail_text(), Some("Key (k)=(1) already exists."));
-    let error = t.apply(at(&txn, &space), &[Change::Insert(row(9, Some("a"), 0))]).await.expect_err("value");
+    let error =
+        t.apply(with_isolation(&txn, &space), &[Change::Insert(row(9, Some("a"), 0))]).await.expect_err("value");
     assert_eq!((error.kind(), error.constraint_name()), (ErrorKind::UniqueViolation, Some("t_u_key")));
     txn.rollback();
 
@@ -309,31 +310,32 @@ async fn keys_and_unique_values_stay_unique() -> TestResult {
         Change::Update { old: rows[1].clone(), new: row(7, Some("a"), 11) },
         Change::Delete(rows[2].clone()),
     ];
-    t.apply(at(&txn, &space), &swap).await?;
-    let found = t.find_unique(at(&txn, &space), 1, &[Value::Text("a".into())], LockMode::Shared).await?;
+    t.apply(with_isolation(&txn, &space), &swap).await?;
+    let found = t.find_unique(with_isolation(&txn, &space), 1, &[Value::Text("a".into())], LockMode::Shared).await?;
     assert_eq!(found, Some(row(7, Some("a"), 11)));
-    assert_eq!(t.find_unique(at(&txn, &space), 1, &[Value::Null], LockMode::Shared).await?, None);
-    assert_eq!(t.find_unique(at(&txn, &space), 0, &[Value::Int4(2)], LockMode::Shared).await?, None);
+    assert_eq!(t.find_unique(with_isolation(&txn, &space), 1, &[Value::Null], LockMode::Shared).await?, None);
+    assert_eq!(t.find_unique(with_isolation(&txn, &space), 0, &[Value::Int4(2)], LockMode::Shared).await?, None);
     txn.commit().await?;
     assert_eq!(store.fragment_size(&space, FRAGMENT).rows, 3);
 
     // Inserting a value waits for a transaction that is removing it.
     let remover = store.begin(TxnOptions::default());
-    t.apply(at(&remover, &space), &[Change::Delete(row(1, Some("b"), 10))]).await?;
+    t.apply(with_isolation(&remover, &space), &[Change::Delete(row(1, Some("b"), 10))]).await?;
     let inserter = store.begin(TxnOptions::default());
     let insert = [Change::Insert(row(8, Some("b"), 0))];
     let short = LockWait::Timeout(Duration::from_millis(20));
-    let error = t.apply(At { wait: short, ..at(&inserter, &space) }, &insert).await.expect_err("held");
+    let error =
+        t.apply(WriteContext { wait: short, ..with_isolation(&inserter, &space) }, &insert).await.expect_err("held");
     assert_eq!(error.kind(), ErrorKind::LockTimeout);
     inserter.rollback();
     remover.commit().await?;
     let inserter = store.begin(TxnOptions::default());
-    t.apply(at(&inserter, &space), &insert).await?;
+    t.apply(with_isolation(&inserter, &space), &insert).await?;
     inserter.commit().await?;
 
     // Index scans sort NULLs last and support both directions and bounds.
     let txn = store.begin(TxnOptions::default());
-    let by_u = ScanPlan { index: 1, ..all(3) };
+    let by_u = ScanPlan { index: 1, ..scan_all(3) };
     assert_eq!(ints(&scan(&t, &txn, &space, &by_u)?, 0), [Some(7), Some(8), Some(4)]);
     let backwards = ScanPlan { reverse: true, limit: Some(2), ..by_u.clone() };
     assert_eq!(ints(&scan(&t, &txn, &space, &backwards)?, 0), [Some(4), Some(8)]);
@@ -343,14 +345,14 @@ async fn keys_and_unique_values_stay_unique() -> TestResult {
         ..by_u
     };
     assert_eq!(ints(&scan(&t, &txn, &space, &some)?, 0), [Some(8)]);
-    let count = ScanPlan { columns: vec![], index: 2, ..all(0) };
+    let count = ScanPlan { columns: vec![], index: 2, ..scan_all(0) };
     assert_eq!(scan(&t, &txn, &space, &count)?.iter().map(RecordBatch::num_rows).sum::<usize>(), 3);
     Ok(())
 }
 
 /// The LSM tree panics on keys of 64 KiB, so no code path may pass one to it.
 #[tokio::test]
-async fn keys_that_are_too_long_are_refused_and_not_found() -> TestResult {
+async fn oversized_keys_are_rejected_and_not_found() -> TestResult {
     let (_dir, store, space) = store()?;
     let t = codec(table(
         vec![column(0, "k", SqlType::Text, true), column(1, "u", SqlType::Text, false)],
@@ -360,23 +362,23 @@ async fn keys_that_are_too_long_are_refused_and_not_found() -> TestResult {
     let row = |k: &str, u: &str| -> Row { vec![Value::Text(k.into()), Value::Text(u.into())] };
     let long = "k".repeat(70_000);
     let txn = store.begin(TxnOptions::default());
-    t.apply(at(&txn, &space), &[Change::Insert(row("a", "a")), Change::Insert(row("kk", "z"))]).await?;
+    t.apply(with_isolation(&txn, &space), &[Change::Insert(row("a", "a")), Change::Insert(row("kk", "z"))]).await?;
     txn.commit().await?;
     let txn = store.begin(TxnOptions::default());
     for row in [row(&long, "x"), row("x", &long)] {
-        let error = t.apply(at(&txn, &space), &[Change::Insert(row)]).await.expect_err("too long");
+        let error = t.apply(with_isolation(&txn, &space), &[Change::Insert(row)]).await.expect_err("too long");
         assert_eq!(error.kind(), ErrorKind::ProgramLimit);
     }
     let key = [Value::Text(long)];
     assert_eq!(t.get(&txn, &space, FRAGMENT, &key)?, None);
-    assert_eq!(t.find_unique(at(&txn, &space), 1, &key, LockMode::Exclusive).await?, None);
-    assert_eq!(t.lock_rows(at(&txn, &space), &[key.to_vec()], LockMode::Exclusive).await?[0].row, None);
+    assert_eq!(t.find_unique(with_isolation(&txn, &space), 1, &key, LockMode::Exclusive).await?, None);
+    assert_eq!(t.lock_rows(with_isolation(&txn, &space), &[key.to_vec()], LockMode::Exclusive).await?[0].row, None);
     txn.rollback();
     let txn = store.begin(TxnOptions::default());
     for (index, smaller, greater) in [(0, 2, 0), (1, 1, 1)] {
         for bound in [Bound::Included(key.to_vec()), Bound::Excluded(key.to_vec())] {
-            let below = ScanPlan { index, upper: bound.clone(), ..all(1) };
-            let above = ScanPlan { index, lower: bound, ..all(1) };
+            let below = ScanPlan { index, upper: bound.clone(), ..scan_all(1) };
+            let above = ScanPlan { index, lower: bound, ..scan_all(1) };
             for (plan, rows) in [(below, smaller), (above, greater)] {
                 let found = scan(&t, &txn, &space, &plan)?;
                 assert_eq!(found.iter().map(RecordBatch::num_rows).sum::<usize>(), rows);
@@ -394,32 +396,32 @@ async fn indexes_are_built_from_the_newest_rows() -> TestResult {
         (codec(table(columns(), &[0], vec![])), codec(table(columns(), &[0], vec![index(1, "u", &[1], true)])));
     let row = |k: i32, n: i32| vec![Value::Int4(k), Value::Int4(n)];
     let builder = store.begin(TxnOptions { isolation: Isolation::RepeatableRead, ..TxnOptions::default() });
-    assert_eq!(scan(&plain, &builder, &space, &all(2))?.len(), 0);
+    assert_eq!(scan(&plain, &builder, &space, &scan_all(2))?.len(), 0);
     let writer = store.begin(TxnOptions::default());
-    plain.apply(at(&writer, &space), &[Change::Insert(row(1, 5)), Change::Insert(row(2, 6))]).await?;
+    plain.apply(with_isolation(&writer, &space), &[Change::Insert(row(1, 5)), Change::Insert(row(2, 6))]).await?;
     writer.commit().await?;
-    unique.build_index(at(&builder, &space), 1)?;
+    unique.build_index(with_isolation(&builder, &space), 1)?;
     builder.commit().await?;
     let txn = store.begin(TxnOptions::default());
     assert_eq!(
-        ints(&scan(&unique, &txn, &space, &ScanPlan { index: 1, reverse: true, ..all(2) })?, 0),
+        ints(&scan(&unique, &txn, &space, &ScanPlan { index: 1, reverse: true, ..scan_all(2) })?, 0),
         [Some(2), Some(1)]
     );
     let twice = store.begin(TxnOptions::default());
-    plain.apply(at(&twice, &space), &[Change::Insert(row(3, 6))]).await?;
+    plain.apply(with_isolation(&twice, &space), &[Change::Insert(row(3, 6))]).await?;
     let again = codec(table(columns(), &[0], vec![index(2, "again", &[1], true)]));
-    let error = again.build_index(at(&twice, &space), 2).expect_err("the value 6 is duplicated");
+    let error = again.build_index(with_isolation(&twice, &space), 2).expect_err("the value 6 is duplicated");
     assert_eq!(error.detail_text(), Some("Key (n)=(6) is duplicated."));
     Ok(())
 }
 
 #[tokio::test]
-async fn locking_tells_what_changed() -> TestResult {
+async fn locking_reports_changed_rows() -> TestResult {
     let (_dir, store, space) = store()?;
     let t = codec(table(vec![column(0, "k", SqlType::Int4, true), column(1, "n", SqlType::Int4, false)], &[0], vec![]));
     let row = |n: i32| vec![Value::Int4(1), Value::Int4(n)];
     let txn = store.begin(TxnOptions::default());
-    t.apply(at(&txn, &space), &[Change::Insert(row(1))]).await?;
+    t.apply(with_isolation(&txn, &space), &[Change::Insert(row(1))]).await?;
     txn.commit().await?;
     let keys = [vec![Value::Int4(1)]];
     let (waiting, strict) = (
@@ -427,16 +429,23 @@ async fn locking_tells_what_changed() -> TestResult {
         store.begin(TxnOptions { isolation: Isolation::RepeatableRead, ..TxnOptions::default() }),
     );
     let first = store.begin(TxnOptions::default());
-    let locked = t.lock_rows(at(&first, &space), &keys, LockMode::Exclusive).await?;
+    let locked = t.lock_rows(with_isolation(&first, &space), &keys, LockMode::Exclusive).await?;
     assert!(locked[0].locked && !locked[0].changed && locked[0].row == Some(row(1)));
-    let skipped = t.lock_rows(At { wait: LockWait::Never, ..at(&waiting, &space) }, &keys, LockMode::Exclusive).await?;
+    let skipped = t
+        .lock_rows(
+            WriteContext { wait: LockWait::Never, ..with_isolation(&waiting, &space) },
+            &keys,
+            LockMode::Exclusive,
+        )
+        .await?;
     assert!(!skipped[0].locked);
-    t.apply(at(&first, &space), &[Change::Update { old: row(1), new: row(2) }]).await?;
+    t.apply(with_isolation(&first, &space), &[Change::Update { old: row(1), new: row(2) }]).await?;
     first.commit().await?;
-    let locked = t.lock_rows(at(&waiting, &space), &keys, LockMode::Exclusive).await?;
+    let locked = t.lock_rows(with_isolation(&waiting, &space), &keys, LockMode::Exclusive).await?;
     assert!(locked[0].changed && locked[0].row == Some(row(2)));
     waiting.rollback();
-    let error = t.lock_rows(at(&strict, &space), &keys, LockMode::Exclusive).await.expect_err("first updater wins");
+    let error =
+        t.lock_rows(with_isolation(&strict, &space), &keys, LockMode::Exclusive).await.expect_err("first updater wins");
     assert_eq!(error.kind(), ErrorKind::SerializationFailure);
     Ok(())
 }
@@ -464,10 +473,10 @@ proptest! {
         let row = |k: (i32, i32), v: (Option<i32>, i32)| -> Row {
             vec![Value::Int4(k.0), v.0.map_or(Value::Null, Value::Int4), Value::Int4(k.1), Value::Int4(v.1)]
         };
-        for (what, a, b, u, n) in steps {
+        for (operation, a, b, u, n) in steps {
             let (key, new) = ((a, b), (u, n));
             let taken = u.is_some() && model.iter().any(|(k, (other, _))| *other == u && *k != key);
-            let (change, fails) = match (what, model.get(&key)) {
+            let (change, fails) = match (operation, model.get(&key)) {
                 (0, None) => (Change::Insert(row(key, new)), taken),
                 (0, Some(_)) => (Change::Insert(row(key, new)), true),
                 (1 | 2, Some(old)) => (Change::Update { old: row(key, *old), new: row(key, new) }, taken),
@@ -475,7 +484,7 @@ proptest! {
                 _ => continue,
             };
             let txn = store.begin(TxnOptions::default());
-            let outcome = runtime.block_on(t.apply(at(&txn, &space), std::slice::from_ref(&change)));
+            let outcome = runtime.block_on(t.apply(with_isolation(&txn, &space), std::slice::from_ref(&change)));
             prop_assert_eq!(outcome.is_err(), fails, "{:?}", change);
             if fails {
                 txn.rollback();
@@ -489,7 +498,7 @@ proptest! {
         }
         let txn = store.begin(TxnOptions::default());
         prop_assert_eq!(store.fragment_size(&space, FRAGMENT).rows, model.len() as u64);
-        let found = scan(&t, &txn, &space, &all(4)).expect("scan");
+        let found = scan(&t, &txn, &space, &scan_all(4)).expect("scan");
         let columns: Vec<_> = (0..4).map(|at| ints(&found, at)).collect();
         let rows: Vec<_> = (0..columns[0].len()).map(|i| [0, 1, 2, 3].map(|c: usize| columns[c][i])).collect();
         let expected: Vec<_> = model.iter().map(|(k, v)| [Some(k.0), v.0, Some(k.1), Some(v.1)]).collect();
@@ -499,7 +508,7 @@ proptest! {
                 index: 2,
                 lower: Bound::Included(vec![Value::Int4(n)]),
                 upper: Bound::Included(vec![Value::Int4(n)]),
-                ..all(4)
+                ..scan_all(4)
             };
             let found = scan(&t, &txn, &space, &plan).expect("by index");
             let mut expected: Vec<_> = model.iter().filter(|(_, v)| v.1 == n).map(|(k, v)| (v.0.is_none(), v.0, *k)).collect();
@@ -508,7 +517,7 @@ proptest! {
             prop_assert_eq!(ints(&found, 2), expected.iter().map(|e| Some(e.2.1)).collect::<Vec<_>>());
         }
         // Bounds on the first column of a composite key.
-        let plan = ScanPlan { lower: Bound::Excluded(vec![Value::Int4(0)]), upper: Bound::Included(vec![Value::Int4(1)]), ..all(4) };
+        let plan = ScanPlan { lower: Bound::Excluded(vec![Value::Int4(0)]), upper: Bound::Included(vec![Value::Int4(1)]), ..scan_all(4) };
         let found = scan(&t, &txn, &space, &plan).expect("by prefix");
         prop_assert_eq!(ints(&found, 2), model.keys().filter(|k| k.0 == 1).map(|k| Some(k.1)).collect::<Vec<_>>());
     }

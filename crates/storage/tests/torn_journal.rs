@@ -24,7 +24,7 @@ const PAGE: usize = 4096;
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// The on-disk state of a store whose process crashed.
-struct Crashed {
+struct CrashedStore {
     /// A copy of the store without the journal.
     rest: TempDir,
     journal: Vec<u8>,
@@ -39,7 +39,7 @@ fn options() -> StoreOptions {
 }
 
 /// Reads a journal without its preallocated space.
-fn written(path: &Path) -> io::Result<Vec<u8>> {
+fn read_journal(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = fs::read(path)?;
     // The last byte of a commit is never zero.
     bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
@@ -47,14 +47,14 @@ fn written(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Copies a directory recursively, except for the files that match `exclude`.
-fn copy(from: &Path, to: &Path, leave_out: impl Fn(&Path) -> bool + Copy) -> io::Result<()> {
+fn copy(from: &Path, to: &Path, exclude: impl Fn(&Path) -> bool + Copy) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
         let path = entry?.path();
         let target = to.join(path.file_name().unwrap_or_default());
         if path.is_dir() {
-            copy(&path, &target, leave_out)?;
-        } else if !leave_out(&path) {
+            copy(&path, &target, exclude)?;
+        } else if !exclude(&path) {
             fs::copy(&path, target)?;
         }
     }
@@ -65,9 +65,9 @@ fn is_journal(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "jnl")
 }
 
-impl Crashed {
+impl CrashedStore {
     /// Runs the commits in order and captures the files as a crash would leave them.
-    async fn after(commits: Vec<Rows>, synchronous_commit: bool) -> Result<Crashed, Box<dyn std::error::Error>> {
+    async fn after(commits: Vec<Rows>, synchronous_commit: bool) -> Result<CrashedStore, Box<dyn std::error::Error>> {
         let dir = tempfile::tempdir()?;
         let store = Store::open(dir.path(), options())?;
         let space = store.space("main")?;
@@ -81,23 +81,23 @@ impl Crashed {
                 txn.put(&space, key, value)?;
             }
             txn.commit().await?;
-            ends.push(written(&journal)?.len());
+            ends.push(read_journal(&journal)?.len());
         }
         let rest = tempfile::tempdir()?;
         copy(dir.path(), rest.path(), is_journal)?;
-        Ok(Crashed { rest, journal: written(&journal)?, ends, commits })
+        Ok(CrashedStore { rest, journal: read_journal(&journal)?, ends, commits })
     }
 
     /// Returns the byte range of a commit in the journal.
-    fn place(&self, commit: usize) -> Range<usize> {
+    fn commit_range(&self, commit: usize) -> Range<usize> {
         let before = commit.checked_sub(1).map_or(0, |before| self.ends[before]);
         before..self.ends[commit]
     }
 
     /// Splits a byte range of the journal at page boundaries.
-    fn pages(place: Range<usize>) -> Vec<Range<usize>> {
-        let pages = place.start / PAGE..place.end.div_ceil(PAGE);
-        pages.map(|page| (page * PAGE).max(place.start)..((page + 1) * PAGE).min(place.end)).collect()
+    fn pages(range: Range<usize>) -> Vec<Range<usize>> {
+        let pages = range.start / PAGE..range.end.div_ceil(PAGE);
+        pages.map(|page| (page * PAGE).max(range.start)..((page + 1) * PAGE).min(range.end)).collect()
     }
 
     /// Returns the journal with the given ranges zeroed, as if they had never been written.
@@ -111,7 +111,7 @@ impl Crashed {
     ///
     /// # Errors
     /// Returns the error from opening the store.
-    async fn opened_with(&self, journal: &[u8]) -> Result<usize, Error> {
+    async fn recover_with(&self, journal: &[u8]) -> Result<usize, Error> {
         let dir = tempfile::tempdir().expect("could not create a temporary directory");
         copy(self.rest.path(), dir.path(), |_| false).expect("could not copy the store");
         let path = dir.path().join("lsm/0.jnl");
@@ -123,10 +123,10 @@ impl Crashed {
             );
         })?;
         let found = rows(&store)?;
-        let whole = (0..=self.commits.len()).find(|whole| found == sorted(&self.commits[..*whole]));
-        let whole = whole
+        let recovered = (0..=self.commits.len()).find(|recovered| found == sorted(&self.commits[..*recovered]));
+        let recovered = recovered
             .unwrap_or_else(|| panic!("the {} recovered rows do not match any prefix of the commits", found.len()));
-        Ok(whole)
+        Ok(recovered)
     }
 }
 
@@ -161,18 +161,18 @@ fn large(name: &str, value: Vec<u8>) -> Rows {
 }
 
 #[tokio::test]
-async fn an_end_with_pages_that_were_never_written_is_cut_off() -> TestResult {
+async fn truncates_tail_with_unwritten_pages() -> TestResult {
     let mut rng = StdRng::seed_from_u64(1);
     for last in [random(&mut rng, 40_000), text(300_000)] {
         let commits = vec![large("1", random(&mut rng, 10_000)), large("2", text(10_000)), large("3", last)];
-        let crashed = Crashed::after(commits, true).await?;
-        assert_eq!(crashed.opened_with(&crashed.journal).await?, 3);
-        let pages = Crashed::pages(crashed.place(2));
+        let crashed = CrashedStore::after(commits, true).await?;
+        assert_eq!(crashed.recover_with(&crashed.journal).await?, 3);
+        let pages = CrashedStore::pages(crashed.commit_range(2));
         let mut cases: Vec<Vec<_>> = pages.iter().map(|page| vec![page.clone()]).collect();
         cases.extend((0..20).map(|_| pages.iter().filter(|_| rng.random()).cloned().collect()));
         cases.push(pages);
         for lost in cases.iter().filter(|lost| !lost.is_empty()) {
-            let found = crashed.opened_with(&crashed.without(lost)).await.map_err(|e| format!("{lost:?}: {e}"))?;
+            let found = crashed.recover_with(&crashed.without(lost)).await.map_err(|e| format!("{lost:?}: {e}"))?;
             assert_eq!(found, 2, "without {lost:?}");
         }
     }
@@ -180,17 +180,17 @@ async fn an_end_with_pages_that_were_never_written_is_cut_off() -> TestResult {
 }
 
 #[tokio::test]
-async fn an_end_is_cut_off_wherever_it_was_torn() -> TestResult {
+async fn truncates_tail_torn_at_any_offset() -> TestResult {
     let mut rng = StdRng::seed_from_u64(2);
     let small = vec![(b"3/a".to_vec(), random(&mut rng, 30)), (b"3/b".to_vec(), vec![]), (b"3/c".to_vec(), vec![3; 9])];
     for (last, step) in [(small, 1), (large("3", random(&mut rng, 9_000)), 331)] {
         let commits = vec![large("1", random(&mut rng, 5_000)), large("2", text(5_000)), last];
-        let crashed = Crashed::after(commits, true).await?;
-        for end in crashed.place(2).step_by(step) {
+        let crashed = CrashedStore::after(commits, true).await?;
+        for end in crashed.commit_range(2).step_by(step) {
             // The file either ends at the tear or continues with preallocated zeros.
             for zeros in [0, 2 * PAGE] {
                 let torn = [&crashed.journal[..end], &vec![0; zeros][..]].concat();
-                let found = crashed.opened_with(&torn).await.map_err(|e| format!("cut at {end}: {e}"))?;
+                let found = crashed.recover_with(&torn).await.map_err(|e| format!("cut at {end}: {e}"))?;
                 assert_eq!(found, 2, "cut at {end}");
             }
         }
@@ -199,7 +199,7 @@ async fn an_end_is_cut_off_wherever_it_was_torn() -> TestResult {
 }
 
 #[tokio::test]
-async fn damage_before_complete_commits_is_an_error() -> TestResult {
+async fn rejects_corruption_before_complete_commits() -> TestResult {
     let mut rng = StdRng::seed_from_u64(4);
     let commits = vec![
         large("1", random(&mut rng, 3_000)),
@@ -208,26 +208,26 @@ async fn damage_before_complete_commits_is_an_error() -> TestResult {
         large("4", random(&mut rng, 3_000)),
         large("5", text(3_000)),
     ];
-    let crashed = Crashed::after(commits, true).await?;
+    let crashed = CrashedStore::after(commits, true).await?;
     let mut taken = vec![];
     for commit in 0..4 {
-        let place = crashed.place(commit);
+        let range = crashed.commit_range(commit);
         let mut cases = vec![];
         // Flip single bits in the commit header, row headers, values and commit trailer.
-        let (head, tail) = (place.start..place.start + 60, place.end - 60..place.end);
+        let (head, tail) = (range.start..range.start + 60, range.end - 60..range.end);
         // Skip the commit's sequence number, which no checksum covers.
-        for at in head.filter(|at| !(5..13).contains(&(at - place.start))).chain(tail).chain(place.clone().step_by(611))
+        for at in head.filter(|at| !(5..13).contains(&(at - range.start))).chain(tail).chain(range.clone().step_by(611))
         {
             let mut journal = crashed.journal.clone();
             journal[at] ^= 0x10;
             cases.push((format!("commit {commit}, bit flipped in byte {at}"), journal));
         }
         // Simulate pages lost by the disk.
-        for page in Crashed::pages(place) {
+        for page in CrashedStore::pages(range) {
             cases.push((format!("commit {commit}, zeros in {page:?}"), crashed.without([&page])));
         }
         for (case, journal) in cases {
-            match crashed.opened_with(&journal).await {
+            match crashed.recover_with(&journal).await {
                 Err(error) => assert_eq!(error.kind(), ErrorKind::DataCorrupted, "{case}: {error}"),
                 Ok(found) => taken.push(format!("{case}: {found} of 5 commits were recovered")),
             }
@@ -239,7 +239,7 @@ async fn damage_before_complete_commits_is_an_error() -> TestResult {
 
 /// A journal is synced before the next one is started, so its tail cannot be torn.
 #[tokio::test]
-async fn damage_at_the_end_of_an_older_journal_is_an_error() -> TestResult {
+async fn rejects_corruption_at_end_of_older_journal() -> TestResult {
     let dir = tempfile::tempdir()?;
     let store = Store::open(dir.path(), StoreOptions { memtable_bytes: 1 << 20, ..options() })?;
     // The rows of `few` are not flushed yet, which prevents deletion of the older journal.
@@ -259,7 +259,7 @@ async fn damage_at_the_end_of_an_older_journal_is_an_error() -> TestResult {
         assert!(n < 500, "no second journal");
     }
     drop((many, few, store));
-    let mut journal = written(&older)?;
+    let mut journal = read_journal(&older)?;
     // Corrupt the trailer of the last commit.
     let at = journal.len() - 2;
     journal[at] ^= 0x10;

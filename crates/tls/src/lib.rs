@@ -110,14 +110,14 @@ impl ServerCertVerifier for AnyHost {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let Some(authority) = &self.authority else { return Ok(ServerCertVerified::assertion()) };
         // The name is checked last, so a name error implies that all other checks passed.
-        match authority.verify_server_cert(certificate, between, name, ocsp, now) {
+        match authority.verify_server_cert(certificate, intermediates, name, ocsp, now) {
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) => Ok(ServerCertVerified::assertion()),
@@ -153,7 +153,7 @@ mod tests {
     use super::Options;
 
     #[test]
-    fn options_are_taken_out_of_the_url() {
+    fn extracts_tls_options_from_url() {
         let take = |url: &str| Options::take(url);
         assert_eq!(take("postgres://h/d"), Ok((Options::default(), "postgres://h/d".into())));
         let strict = Options { root: Some("ca.pem".into()), verify: true };

@@ -17,7 +17,7 @@ impl From<String> for SiteArg {
 
 impl SiteArg {
     /// Returns true if the argument names `site`.
-    pub fn is_of(&self, site: &str) -> bool {
+    pub fn names_site(&self, site: &str) -> bool {
         self.0.split_once('=').is_some_and(|(name, _)| name.eq_ignore_ascii_case(site))
     }
 }
@@ -47,24 +47,24 @@ pub enum SiteError {
     },
     /// The same site was given more than once.
     #[error("--site {0} is specified more than once")]
-    Twice(String),
+    Duplicate(String),
     /// The URL's scheme matches no engine.
     #[error(
         "--site {0}: URL must begin with postgres://, postgresql://, mysql://, mariadb://, kafka://, \
 kafkas://, redis:// or rediss://"
     )]
-    Engine(String),
+    UnknownEngine(String),
 }
 
 /// A site on an external server.
-struct Placed {
+struct ExternalSite {
     name: String,
     engine: &'static str,
     url: String,
 }
 
 /// The locations of a schema's sites. A site is embedded unless a server is named for it.
-pub struct Placement(Vec<Placed>);
+pub struct Placement(Vec<ExternalSite>);
 
 impl Placement {
     /// Parses the `--site` arguments for a schema that creates the `known` sites.
@@ -72,7 +72,7 @@ impl Placement {
     /// # Errors
     /// Fails if an argument is invalid.
     pub fn of(args: &[SiteArg], known: &[String]) -> Result<Self, SiteError> {
-        let mut placed: Vec<Placed> = Vec::with_capacity(args.len());
+        let mut placed: Vec<ExternalSite> = Vec::with_capacity(args.len());
         for SiteArg(text) in args {
             let (name, url) = text.split_once('=').filter(|(name, _)| is_name(name)).ok_or_else(|| {
                 SiteError::NoName { example: known.first().cloned().unwrap_or_else(|| "NAME".to_owned()) }
@@ -82,10 +82,10 @@ impl Placement {
                 return Err(SiteError::Unknown { name, known: known.join(", ") });
             }
             if placed.iter().any(|other| other.name == name) {
-                return Err(SiteError::Twice(name));
+                return Err(SiteError::Duplicate(name));
             }
-            let engine = engine(url).ok_or_else(|| SiteError::Engine(name.clone()))?;
-            placed.push(Placed { name, engine, url: url.to_owned() });
+            let engine = engine(url).ok_or_else(|| SiteError::UnknownEngine(name.clone()))?;
+            placed.push(ExternalSite { name, engine, url: url.to_owned() });
         }
         Ok(Self(placed))
     }
@@ -102,21 +102,21 @@ impl Placement {
 
     /// Rewrites a CREATE SITE statement to use the site's external server. Other statements are returned unchanged.
     pub fn apply(&self, sql: String) -> String {
-        let Some(site) = made_by(&sql).and_then(|name| self.0.iter().find(|site| site.name == name)) else {
+        let Some(site) = created_site_name(&sql).and_then(|name| self.0.iter().find(|site| site.name == name)) else {
             return sql;
         };
         format!("CREATE SITE {} ENGINE {} OPTIONS (url {})", site.name, site.engine, literal(&site.url))
     }
 
     /// Returns each site's name with the statement that redirects the existing site to its server.
-    pub fn moves(&self) -> impl Iterator<Item = (&str, String)> {
-        let sql = |site: &Placed| format!("ALTER SITE {} OPTIONS (SET url {})", site.name, literal(&site.url));
+    pub fn redirect_statements(&self) -> impl Iterator<Item = (&str, String)> {
+        let sql = |site: &ExternalSite| format!("ALTER SITE {} OPTIONS (SET url {})", site.name, literal(&site.url));
         self.0.iter().map(move |site| (site.name.as_str(), sql(site)))
     }
 }
 
 /// Returns the name of the site that a statement creates, if any.
-pub fn made_by(sql: &str) -> Option<String> {
+pub fn created_site_name(sql: &str) -> Option<String> {
     let mut words = sql.split_whitespace();
     let makes =
         ["CREATE", "SITE"].iter().all(|word| words.next().is_some_and(|other| other.eq_ignore_ascii_case(word)));
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn named_sites_are_made_at_their_servers() {
+    fn named_sites_are_created_on_their_servers() {
         let placement = place(&["hongkong=postgres://app:it's@h/news?sslmode=require", "Beijing=mariadb://app@b/news"])
             .expect("two sites");
         let made = |sql: &str| placement.apply(sql.to_owned());
@@ -169,20 +169,20 @@ mod tests {
         assert_eq!(made("CREATE TABLE beijing (id int)"), "CREATE TABLE beijing (id int)");
         assert_eq!(made("create  site if not exists Beijing;"), made("CREATE SITE beijing"));
         assert_eq!(placement.engines().collect::<Vec<_>>(), [("hongkong", "postgres"), ("beijing", "mysql")]);
-        let moves: Vec<_> = placement.moves().collect();
+        let moves: Vec<_> = placement.redirect_statements().collect();
         assert_eq!(moves[1], ("beijing", "ALTER SITE beijing OPTIONS (SET url 'mariadb://app@b/news')".to_owned()));
         assert!(place(&[]).expect("no sites").is_empty());
     }
 
     #[test]
-    fn nonsense_is_refused_and_no_url_is_repeated() {
+    fn rejects_invalid_arguments_without_revealing_urls() {
         const SECRET: &str = "s3cret";
-        let engine = || SiteError::Engine("beijing".into());
+        let engine = || SiteError::UnknownEngine("beijing".into());
         let no_name = || SiteError::NoName { example: "beijing".into() };
         let unknown = || SiteError::Unknown { name: "macau".into(), known: "beijing, hongkong".into() };
         let cases: [(&[&str], SiteError); 7] = [
             (&["macau=postgres://app:s3cret@h/d"], unknown()),
-            (&["beijing=postgres://app:s3cret@h/d", "beijing=postgres://h/d"], SiteError::Twice("beijing".into())),
+            (&["beijing=postgres://app:s3cret@h/d", "beijing=postgres://h/d"], SiteError::Duplicate("beijing".into())),
             (&["beijing=oracle://app:s3cret@h/d"], engine()),
             (&["beijing=s3cret"], engine()),
             (&["beijing"], no_name()),

@@ -8,7 +8,7 @@ use crate::sql::{self, DEFAULT_URL, Format, SqlArgs};
 use atoll_cli::client::quote_literal;
 
 /// A query for the transactions that this server is committing, or has decided but not yet applied everywhere.
-const UNDER_WAY: &str = "SELECT transaction_name, state, participants, pending, began, age_ms FROM atoll.transactions \
+const IN_PROGRESS: &str = "SELECT transaction_name, state, participants, pending, began, age_ms FROM atoll.transactions \
      WHERE transaction_name IS NOT NULL ORDER BY began, transaction_name";
 
 /// A query for the prepared transactions at all sites, regardless of their coordinator.
@@ -24,7 +24,7 @@ pub struct TxnArgs {
 
 /// The server and output format, common to all `txn` subcommands.
 #[derive(Args, Debug)]
-struct Asked {
+struct ConnectionArgs {
     /// The server, as a URL or key=value pairs like in psql
     #[arg(long, env = "ATOLL_URL", default_value = DEFAULT_URL, hide_env_values = true)]
     url: String,
@@ -38,7 +38,7 @@ enum TxnCommand {
     /// List the distributed transactions in progress, and the prepared transactions at each site
     List {
         #[command(flatten)]
-        asked: Asked,
+        asked: ConnectionArgs,
     },
     /// Commit or roll back an in-doubt transaction whose commit decision was lost
     Resolve {
@@ -47,7 +47,7 @@ enum TxnCommand {
         /// The outcome to apply
         outcome: Outcome,
         #[command(flatten)]
-        asked: Asked,
+        asked: ConnectionArgs,
     },
 }
 
@@ -63,7 +63,7 @@ enum Outcome {
 /// Runs the subcommand.
 pub async fn run(args: TxnArgs) -> ExitCode {
     let (asked, statements) = match args.command {
-        TxnCommand::List { asked } => (asked, vec![UNDER_WAY.to_owned(), IN_DOUBT.to_owned()]),
+        TxnCommand::List { asked } => (asked, vec![IN_PROGRESS.to_owned(), IN_DOUBT.to_owned()]),
         TxnCommand::Resolve { id, outcome, asked } => {
             let outcome = match outcome {
                 Outcome::Commit => "commit",

@@ -33,27 +33,27 @@ pub struct VerifyArgs {
 
 /// The exit status of the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum VerifyExit {
     Clean,
     Findings,
     NoConnection,
-    Refused,
+    Rejected,
 }
 
-impl From<End> for ExitCode {
-    fn from(end: End) -> Self {
+impl From<VerifyExit> for ExitCode {
+    fn from(end: VerifyExit) -> Self {
         Self::from(match end {
-            End::Clean => 0,
-            End::Findings => 1,
-            End::NoConnection => 2,
-            End::Refused => 3,
+            VerifyExit::Clean => 0,
+            VerifyExit::Findings => 1,
+            VerifyExit::NoConnection => 2,
+            VerifyExit::Rejected => 3,
         })
     }
 }
 
 /// An error that interrupts the command.
 #[derive(Debug, thiserror::Error)]
-enum Broken {
+enum VerifyError {
     /// A connection error.
     #[error(transparent)]
     Client(#[from] ClientError),
@@ -69,7 +69,7 @@ pub async fn run(args: VerifyArgs) -> ExitCode {
         Ok(target) => target.connect().await,
     };
     let outcome = match client {
-        Err(error) => Err(Broken::Client(error)),
+        Err(error) => Err(VerifyError::Client(error)),
         Ok(mut client) => {
             let outcome = verify(&mut client, &args, &mut io::stdout().lock()).await;
             client.close().await;
@@ -78,13 +78,13 @@ pub async fn run(args: VerifyArgs) -> ExitCode {
     };
     match outcome {
         Ok(end) => end.into(),
-        Err(Broken::Client(error)) => {
-            term::fail(error);
-            End::NoConnection.into()
+        Err(VerifyError::Client(error)) => {
+            term::eprint_error(error);
+            VerifyExit::NoConnection.into()
         }
-        Err(Broken::Output(error)) => {
-            term::fail(error);
-            End::Refused.into()
+        Err(VerifyError::Output(error)) => {
+            term::eprint_error(error);
+            VerifyExit::Rejected.into()
         }
     }
 }
@@ -97,11 +97,11 @@ fn statement(tables: &[String]) -> String {
     format!("VERIFY TABLE {}", names.join(", "))
 }
 
-async fn verify(client: &mut Client, args: &VerifyArgs, out: &mut dyn Write) -> Result<End, Broken> {
+async fn verify(client: &mut Client, args: &VerifyArgs, out: &mut dyn Write) -> Result<VerifyExit, VerifyError> {
     let sql = statement(&args.tables);
     let style = Style { format: args.format, expanded: false, tuples_only: false, null: String::new() };
     let (mut printer, mut kind): (Option<Printer<'_>>, Option<usize>) = (None, None);
-    let (mut findings, mut complete, mut refused) = (0u64, false, false);
+    let (mut findings, mut complete, mut rejected) = (0u64, false, false);
     client.send(&sql).await?;
     loop {
         match next_or_cancel(client).await? {
@@ -123,24 +123,24 @@ async fn verify(client: &mut Client, args: &VerifyArgs, out: &mut dyn Write) -> 
                 }
             }
             Event::Error(error) => {
-                refused = true;
+                rejected = true;
                 // Show the findings received before the error.
                 if let Some(printer) = printer.take() {
                     printer.end(out)?;
                 }
                 out.flush()?;
-                term::say(error.render(&sql).trim_end());
+                term::eprint_line(error.render(&sql).trim_end());
             }
-            Event::Notice(notice) => term::say(notice.render(&sql).trim_end()),
+            Event::Notice(notice) => term::eprint_line(notice.render(&sql).trim_end()),
             Event::Ready => break,
             Event::CopyIn | Event::CopyOut | Event::CopyData(_) | Event::CopyDone | Event::Empty => {}
         }
     }
     out.flush()?;
-    Ok(match (refused || !complete, findings) {
-        (true, _) => End::Refused,
-        (false, 0) => End::Clean,
-        (false, _) => End::Findings,
+    Ok(match (rejected || !complete, findings) {
+        (true, _) => VerifyExit::Rejected,
+        (false, 0) => VerifyExit::Clean,
+        (false, _) => VerifyExit::Findings,
     })
 }
 

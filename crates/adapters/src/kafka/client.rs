@@ -11,17 +11,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The timeout for a broker's response.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const BROKER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client context, which records why connections fail. The error of a request only reports a timeout.
 #[derive(Clone)]
 pub(super) struct Context {
     site: Arc<str>,
-    last: Arc<Mutex<Option<Failure>>>,
+    last: Arc<Mutex<Option<ConnectionFailure>>>,
 }
 
 #[derive(Clone)]
-struct Failure {
+struct ConnectionFailure {
     at: Instant,
     code: Code,
     reason: String,
@@ -38,9 +38,9 @@ impl Context {
     }
 
     /// Converts a library error about a topic into an Atoll error.
-    pub(super) fn explain(&self, topic: &str, error: &KafkaError) -> Error {
+    pub(super) fn convert_error(&self, topic: &str, error: &KafkaError) -> Error {
         let site = &self.site;
-        let (kind, why) = match error.rdkafka_error_code() {
+        let (kind, reason_text) = match error.rdkafka_error_code() {
             Some(Code::UnknownTopic | Code::UnknownTopicOrPartition) => {
                 return Error::new(ErrorKind::UndefinedObject, format!("site \"{site}\" has no topic \"{topic}\""));
             }
@@ -55,20 +55,22 @@ impl Context {
             }
             // The library reports a persistent failure every 30 seconds.
             _ => match self.last.lock().clone().filter(|failure| failure.at.elapsed() < Duration::from_secs(40)) {
-                Some(Failure { code: Code::Authentication, reason, .. }) => (ErrorKind::InvalidPassword, reason),
-                Some(Failure { reason, .. }) => (ErrorKind::SiteUnavailable, reason),
+                Some(ConnectionFailure { code: Code::Authentication, reason, .. }) => {
+                    (ErrorKind::InvalidPassword, reason)
+                }
+                Some(ConnectionFailure { reason, .. }) => (ErrorKind::SiteUnavailable, reason),
                 None => (ErrorKind::SiteUnavailable, error.to_string()),
             },
         };
         // Strip the connection state and timings, which would make every message different.
-        let why = why.split(" (after ").next().unwrap_or_default();
-        Error::new(kind, format!("topic \"{topic}\" at site \"{site}\": {why}"))
+        let reason_text = reason_text.split(" (after ").next().unwrap_or_default();
+        Error::new(kind, format!("topic \"{topic}\" at site \"{site}\": {reason_text}"))
     }
 
-    /// Like [`Context::explain`], for the error of a record that was sent.
-    pub(super) fn explain_delivery(&self, topic: &str, error: &KafkaError) -> Error {
+    /// Like [`Context::convert_error`], for the error of a record that was sent.
+    pub(super) fn convert_delivery_error(&self, topic: &str, error: &KafkaError) -> Error {
         let Some(code) = error.rdkafka_error_code().filter(|code| is_invalid_record(*code)) else {
-            return self.explain(topic, error);
+            return self.convert_error(topic, error);
         };
         let message = format!("site \"{}\" rejected an event for topic \"{topic}\": {code}", self.site);
         Error::new(ErrorKind::InvalidParameterValue, message).hint(
@@ -116,7 +118,7 @@ impl ClientContext for Context {
         if let Some(code @ (Code::BrokerTransportFailure | Code::Resolve | Code::Authentication | Code::SSL)) =
             error.rdkafka_error_code()
         {
-            *self.last.lock() = Some(Failure { at: Instant::now(), code, reason: reason.to_owned() });
+            *self.last.lock() = Some(ConnectionFailure { at: Instant::now(), code, reason: reason.to_owned() });
         }
     }
 }
@@ -131,14 +133,14 @@ impl<T: Send + 'static> Client<T> {
     ///
     /// # Errors
     /// `InvalidParameterValue` if the library rejected the configuration.
-    pub(super) fn of(made: std::result::Result<T, KafkaError>) -> Result<Self> {
-        made.map(|client| Client(Some(client))).map_err(|error| {
-            let why = match error {
+    pub(super) fn of(created: std::result::Result<T, KafkaError>) -> Result<Self> {
+        created.map(|client| Client(Some(client))).map_err(|error| {
+            let reason_text = match error {
                 // Omit the error's other fields, which contain the setting's value.
-                KafkaError::ClientConfig(_, why, ..) => why,
+                KafkaError::ClientConfig(_, reason_text, ..) => reason_text,
                 other => other.to_string(),
             };
-            Error::new(ErrorKind::InvalidParameterValue, format!("site option \"url\": {why}"))
+            Error::new(ErrorKind::InvalidParameterValue, format!("site option \"url\": {reason_text}"))
         })
     }
 }

@@ -11,7 +11,7 @@ use rdkafka::producer::{DeliveryFuture, FutureRecord};
 use std::time::Duration;
 
 /// The maximum number of records of one call that are in flight at a time.
-const IN_FLIGHT: usize = 10_000;
+const MAX_IN_FLIGHT: usize = 10_000;
 
 /// The outcome of a call in which at least one record failed.
 pub(super) struct DeliveryFailure {
@@ -26,7 +26,7 @@ pub(super) struct DeliveryFailure {
 /// Sends records in order, and stops after the first group that has a failure.
 pub(super) async fn deliver(producer: &Producer, topic: &str, records: &[NewRecord]) -> Result<(), DeliveryFailure> {
     let mut delivered = 0;
-    for group in records.chunks(IN_FLIGHT) {
+    for group in records.chunks(MAX_IN_FLIGHT) {
         let mut reports = Vec::with_capacity(group.len());
         let mut not_queued = None;
         for record in group {

@@ -12,7 +12,7 @@ mod reader;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, Site};
 use atoll_ports::broker::{Broker, NewRecord, Reader};
-use client::{Client, Context, PATIENCE, blocking};
+use client::{BROKER_TIMEOUT, Client, Context, blocking};
 use delivery::deliver;
 use parking_lot::Mutex;
 use rdkafka::ClientConfig;
@@ -26,10 +26,10 @@ use std::time::{Duration, Instant};
 
 /// The maximum combined size of a record's key and value. With framing overhead, this fits the default limit of
 /// brokers.
-const RECORD_BYTES: usize = 999_000;
+const MAX_RECORD_BYTES: usize = 999_000;
 
 /// How long a confirmation that a topic exists remains valid.
-const RECENT: Duration = Duration::from_secs(1);
+const TOPIC_CHECK_TTL: Duration = Duration::from_secs(1);
 
 type Producer = Arc<Client<FutureProducer<Context>>>;
 
@@ -40,7 +40,7 @@ pub(crate) struct Kafka {
     /// The producer, which is also used for metadata requests.
     producer: Mutex<Producer>,
     /// The time at which the broker last confirmed each topic.
-    seen: Mutex<HashMap<String, Instant>>,
+    topic_confirmed_at: Mutex<HashMap<String, Instant>>,
 }
 
 fn producer(config: &ClientConfig, context: &Context) -> Result<Producer> {
@@ -61,7 +61,7 @@ fn producer(config: &ClientConfig, context: &Context) -> Result<Producer> {
 
 /// Returns the number of partitions of a topic. Blocks.
 fn partitions(producer: &Producer, topic: &str) -> KafkaResult<i32> {
-    let metadata = producer.client().fetch_metadata(Some(topic), PATIENCE)?;
+    let metadata = producer.client().fetch_metadata(Some(topic), BROKER_TIMEOUT)?;
     let found = metadata.topics().first().ok_or(KafkaError::MetadataFetch(Code::UnknownTopic))?;
     found.error().map_or(Ok(found.partitions().len() as i32), |error| Err(KafkaError::MetadataFetch(error.into())))
 }
@@ -72,8 +72,13 @@ impl Kafka {
     /// # Errors
     /// `InvalidParameterValue`, `NotSupported`.
     pub(crate) fn open(site: &Site) -> Result<Kafka> {
-        let (config, context) = (options::of(site)?, Context::new(&site.name));
-        Ok(Kafka { producer: Mutex::new(producer(&config, &context)?), config, context, seen: Mutex::default() })
+        let (config, context) = (options::client_config(site)?, Context::new(&site.name));
+        Ok(Kafka {
+            producer: Mutex::new(producer(&config, &context)?),
+            config,
+            context,
+            topic_confirmed_at: Mutex::default(),
+        })
     }
 
     /// Returns the producer, first replacing it if a fatal error, such as a sequence gap, has made it unusable.
@@ -97,23 +102,29 @@ impl Kafka {
         }
     }
 
-    async fn ask<T: Send + 'static>(&self, topic: &str, question: fn(&Producer, &str) -> KafkaResult<T>) -> Result<T> {
+    async fn query_metadata<T: Send + 'static>(
+        &self,
+        topic: &str,
+        request: fn(&Producer, &str) -> KafkaResult<T>,
+    ) -> Result<T> {
         let (producer, context, name) = (self.producer()?, self.context.clone(), topic.to_owned());
-        let asked = producer.clone();
-        let answer = blocking(move || question(&asked, &name).map_err(|error| context.explain(&name, &error))).await;
-        if let Err(error) = &answer {
+        let task_producer = producer.clone();
+        let result =
+            blocking(move || request(&task_producer, &name).map_err(|error| context.convert_error(&name, &error)))
+                .await;
+        if let Err(error) = &result {
             self.replace(&producer, error);
         }
-        let mut seen = self.seen.lock();
-        seen.retain(|other, at| other != topic && at.elapsed() < RECENT);
-        answer.inspect(|_| _ = seen.insert(topic.to_owned(), Instant::now()))
+        let mut seen = self.topic_confirmed_at.lock();
+        seen.retain(|other, at| other != topic && at.elapsed() < TOPIC_CHECK_TTL);
+        result.inspect(|_| _ = seen.insert(topic.to_owned(), Instant::now()))
     }
 }
 
 #[dyn_async]
 impl Broker for Kafka {
     async fn create(&self, topic: &str, count: u32, retention: Option<Duration>) -> Result<()> {
-        match self.ask(topic, partitions).await {
+        match self.query_metadata(topic, partitions).await {
             Err(error) if error.kind() == ErrorKind::UndefinedObject => {}
             known => return known.map(drop),
         }
@@ -121,15 +132,16 @@ impl Broker for Kafka {
         let retention = retention.map_or_else(|| "-1".to_owned(), |retention| retention.as_millis().to_string());
         // Use the broker's default replication factor.
         let new = NewTopic::new(topic, count as i32, TopicReplication::Fixed(-1)).set("retention.ms", &retention);
-        let options = AdminOptions::new().operation_timeout(Some(PATIENCE)).request_timeout(Some(2 * PATIENCE));
-        let refusal = match admin.create_topics([&new], &options).await.map(|mut each| each.pop()) {
+        let options =
+            AdminOptions::new().operation_timeout(Some(BROKER_TIMEOUT)).request_timeout(Some(2 * BROKER_TIMEOUT));
+        let reason = match admin.create_topics([&new], &options).await.map(|mut each| each.pop()) {
             Ok(Some(Err((_, code)))) if code != Code::TopicAlreadyExists => code.to_string(),
             Ok(_) => return Ok(()),
             Err(error) => error.to_string(),
         };
         Err(Error::new(
             ErrorKind::UndefinedObject,
-            format!("topic \"{topic}\" does not exist on the broker and could not be created: {refusal}"),
+            format!("topic \"{topic}\" does not exist on the broker and could not be created: {reason}"),
         )
         .hint(
             "Create it with the broker's administration tools, or specify an existing topic using \
@@ -138,8 +150,9 @@ WITH (topic = '…').",
     }
 
     async fn extents(&self, topic: &str) -> Result<Vec<Range<i64>>> {
-        self.ask(topic, |producer, topic| {
-            let extent = |at| producer.client().fetch_watermarks(topic, at, PATIENCE).map(|(low, high)| low..high);
+        self.query_metadata(topic, |producer, topic| {
+            let extent =
+                |at| producer.client().fetch_watermarks(topic, at, BROKER_TIMEOUT).map(|(low, high)| low..high);
             (0..partitions(producer, topic)?).map(extent).collect()
         })
         .await
@@ -147,17 +160,17 @@ WITH (topic = '…').",
 
     async fn send(&self, topic: &str, records: Vec<NewRecord>) -> Result<()> {
         let mut sizes = records.iter().map(|record| record.value.len() + record.key.as_ref().map_or(0, String::len));
-        if let Some(bytes) = sizes.find(|bytes| *bytes > RECORD_BYTES) {
-            let message = format!("event of {bytes} bytes exceeds the Kafka limit of {RECORD_BYTES} bytes");
+        if let Some(bytes) = sizes.find(|bytes| *bytes > MAX_RECORD_BYTES) {
+            let message = format!("event of {bytes} bytes exceeds the Kafka limit of {MAX_RECORD_BYTES} bytes");
             return Err(Error::new(ErrorKind::ProgramLimit, message));
         }
-        let seen = self.seen.lock().get(topic).copied();
-        if seen.is_none_or(|seen| seen.elapsed() > RECENT || self.context.has_failed_since(seen)) {
-            self.ask(topic, partitions).await?;
+        let seen = self.topic_confirmed_at.lock().get(topic).copied();
+        if seen.is_none_or(|seen| seen.elapsed() > TOPIC_CHECK_TTL || self.context.has_failed_since(seen)) {
+            self.query_metadata(topic, partitions).await?;
         }
         let producer = self.producer()?;
         deliver(&producer, topic, &records).await.map_err(|failure| {
-            let cause = self.context.explain_delivery(topic, &failure.error);
+            let cause = self.context.convert_delivery_error(topic, &failure.error);
             self.replace(&producer, &cause);
             if !failure.is_uncertain && failure.delivered == 0 {
                 return cause;

@@ -10,8 +10,8 @@ use rdkafka::ClientConfig;
 const MECHANISMS: [&str; 3] = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"];
 const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 
-fn invalid(why: &str) -> Error {
-    Error::new(ErrorKind::InvalidParameterValue, format!("site option \"url\": {why}"))
+fn invalid(reason: &str) -> Error {
+    Error::new(ErrorKind::InvalidParameterValue, format!("site option \"url\": {reason}"))
         .hint("Use kafka://[user:password@]host:port[,host:port…], or kafkas:// for TLS.")
 }
 
@@ -21,7 +21,7 @@ fn one_of(name: &str, value: &str, known: &[&'static str]) -> Result<&'static st
 }
 
 /// Returns the configuration shared by all clients of a site.
-pub(super) fn of(site: &Site) -> Result<ClientConfig> {
+pub(super) fn client_config(site: &Site) -> Result<ClientConfig> {
     let (tls, rest) = match site.options.get("url").and_then(|url| url.split_once("://")) {
         Some(("kafka", rest)) => (false, rest),
         Some(("kafkas", rest)) => (true, rest),
@@ -83,11 +83,11 @@ mod tests {
 
     fn of_url(url: &str) -> Result<ClientConfig> {
         let options = [("url".to_owned(), url.to_owned())].into();
-        of(&Site { id: SiteId(7), name: "bus".into(), engine: SiteEngine::Kafka, options })
+        client_config(&Site { id: SiteId(7), name: "bus".into(), engine: SiteEngine::Kafka, options })
     }
 
     #[test]
-    fn a_url_names_brokers_and_a_login() -> Result<()> {
+    fn parses_brokers_and_credentials_from_url() -> Result<()> {
         let config = of_url("kafka://ann:p%3Fss@word@a:9092,[::1]:9093/?compression=ZSTD")?;
         let names = ["bootstrap.servers", "security.protocol", "sasl.username", "sasl.password", "compression.type"];
         let expected = ["a:9092,[::1]:9093", "sasl_plaintext", "ann", "p?ss@word", "zstd"];
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_repeat_no_password() {
+    fn errors_do_not_reveal_password() {
         for url in [
             "secret:1",
             "kafka://",

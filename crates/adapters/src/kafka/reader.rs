@@ -5,7 +5,7 @@
 use super::client::{Client, Context, blocking};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
-use atoll_ports::broker::{Fetched, Reader, Record};
+use atoll_ports::broker::{FetchedBatch, Reader, Record};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
@@ -13,11 +13,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The maximum number of records per fetch, and the size in bytes at which a fetch stops.
-const RECORDS: usize = 10_000;
-const BYTES: usize = 8 << 20;
+const MAX_FETCH_RECORDS: usize = 10_000;
+const MAX_FETCH_BYTES: usize = 8 << 20;
 
 /// How long a fetch waits for its first record.
-const WAIT: Duration = Duration::from_millis(100);
+const FIRST_RECORD_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The last millisecond of the year 9999. Timestamps are clamped because some producers use other units.
 const LAST_MILLISECOND: i64 = 253_402_300_799_999;
@@ -62,17 +62,17 @@ impl TopicReader {
                 assigned.add_partition_offset(&topic, partition, Offset::Offset(*offset))
             })
             .and_then(|()| consumer.assign(&assigned))
-            .map_err(|error| context.explain(&topic, &error))?;
+            .map_err(|error| context.convert_error(&topic, &error))?;
         Ok(TopicReader(Some(State { consumer, topic, offsets, ended: BTreeSet::new(), failure: None })))
     }
 }
 
 impl State {
-    fn fetch(&mut self) -> KafkaResult<Fetched> {
+    fn fetch(&mut self) -> KafkaResult<FetchedBatch> {
         self.failure.take().map_or(Ok(()), Err)?;
-        let (mut records, mut bytes, mut wait) = (vec![], 0, WAIT);
-        while records.len() < RECORDS
-            && bytes < BYTES
+        let (mut records, mut bytes, mut wait) = (vec![], 0, FIRST_RECORD_TIMEOUT);
+        while records.len() < MAX_FETCH_RECORDS
+            && bytes < MAX_FETCH_BYTES
             && let Some(event) = self.consumer.poll(std::mem::take(&mut wait))
         {
             match event {
@@ -104,17 +104,17 @@ impl State {
         if let Some(error) = self.failure.take_if(|_| records.is_empty()) {
             return Err(error);
         }
-        Ok(Fetched { records, offsets: self.offsets.clone(), caught_up: self.ended.len() == self.offsets.len() })
+        Ok(FetchedBatch { records, offsets: self.offsets.clone(), caught_up: self.ended.len() == self.offsets.len() })
     }
 }
 
 #[dyn_async]
 impl Reader for TopicReader {
-    async fn fetch(&mut self) -> Result<Fetched> {
+    async fn fetch(&mut self) -> Result<FetchedBatch> {
         let mut state = self.0.take().ok_or_else(|| Error::internal("cannot fetch from a reader that has failed"))?;
         let (fetched, state) = blocking(move || match state.fetch() {
             Ok(fetched) => Ok((fetched, state)),
-            Err(error) => Err(state.consumer.context().explain(&state.topic, &error)),
+            Err(error) => Err(state.consumer.context().convert_error(&state.topic, &error)),
         })
         .await?;
         self.0 = Some(state);

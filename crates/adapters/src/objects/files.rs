@@ -17,7 +17,7 @@ use tokio::fs::File;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 
 /// The number of bytes read at a time.
-const PIECE: usize = 256 << 10;
+const READ_CHUNK_BYTES: usize = 256 << 10;
 
 /// The extension of a file that is being written.
 const PART: &str = "part";
@@ -39,9 +39,9 @@ impl Files {
 }
 
 /// A guard that removes an incomplete file on drop.
-struct Unfinished<'a>(Option<&'a Path>);
+struct PartialFileGuard<'a>(Option<&'a Path>);
 
-impl Drop for Unfinished<'_> {
+impl Drop for PartialFileGuard<'_> {
     fn drop(&mut self) {
         if let Some(path) = self.0 {
             // If this fails, the file still appears in listings.
@@ -56,10 +56,10 @@ impl ObjectStore for Files {
         let path = self.path(name);
         let part = path.with_extension(PART);
         let directory = path.parent().unwrap_or(&self.0).to_owned();
-        let failed = |error| failure(&part, &error);
+        let failed = |error| file_error(&part, &error);
         tokio::fs::create_dir_all(&directory).await.map_err(failed)?;
         let mut file = File::create_new(&part).await.map_err(failed)?;
-        let mut unfinished = Unfinished(Some(&part));
+        let mut unfinished = PartialFileGuard(Some(&part));
         while let Some(bytes) = bytes.try_next().await? {
             file.write_all(&bytes).await.map_err(failed)?;
         }
@@ -78,16 +78,16 @@ impl ObjectStore for Files {
         let path = self.path(name);
         let mut file = File::open(&path).await.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => Error::new(ErrorKind::NoRow, format!("object \"{name}\" does not exist")),
-            _ => failure(&path, &error),
+            _ => file_error(&path, &error),
         })?;
-        file.seek(SeekFrom::Start(range.start)).await.map_err(|error| failure(&path, &error))?;
+        file.seek(SeekFrom::Start(range.start)).await.map_err(|error| file_error(&path, &error))?;
         let left = range.end.saturating_sub(range.start);
         Ok(stream::try_unfold((file, left, path), |(mut file, left, path)| async move {
             if left == 0 {
                 return Ok(None);
             }
-            let mut piece = BytesMut::with_capacity(PIECE);
-            let read = (&mut file).take(left).read_buf(&mut piece).await.map_err(|error| failure(&path, &error))?;
+            let mut piece = BytesMut::with_capacity(READ_CHUNK_BYTES);
+            let read = (&mut file).take(left).read_buf(&mut piece).await.map_err(|error| file_error(&path, &error))?;
             if read == 0 {
                 return Err(Error::new(ErrorKind::Io, format!("{} is too short", path.display())));
             }
@@ -99,7 +99,7 @@ impl ObjectStore for Files {
     async fn remove(&self, name: &str) -> Result<()> {
         let path = self.path(name);
         match tokio::fs::remove_file(&path).await {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failure(&path, &error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(&path, &error)),
             _ => Ok(()),
         }
     }
@@ -121,7 +121,7 @@ async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 's
 }
 
 fn directories(root: &Path) -> Result<Vec<PathBuf>> {
-    let failed = |error| failure(root, &error);
+    let failed = |error| file_error(root, &error);
     match fs::read_dir(root) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(vec![]),
         entries => entries.map_err(failed)?.map(|entry| Ok(entry.map_err(failed)?.path())).collect(),
@@ -140,13 +140,13 @@ fn entries(directory: &Path) -> Result<Vec<ObjectEntry>> {
             }
             // The file was concurrently removed or renamed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(failure(&path, &error)),
+            Err(error) => return Err(file_error(&path, &error)),
         }
     }
     Ok(found)
 }
 
-fn failure(path: &Path, error: &io::Error) -> Error {
+fn file_error(path: &Path, error: &io::Error) -> Error {
     let kind = if error.kind() == io::ErrorKind::StorageFull { ErrorKind::DiskFull } else { ErrorKind::Io };
     Error::new(kind, format!("{}: {error}", path.display()))
 }
@@ -158,27 +158,27 @@ mod tests {
 
     type Outcome = std::result::Result<(), Box<dyn std::error::Error>>;
 
-    fn given(pieces: Vec<Result<Bytes>>) -> ObjectBytes {
+    fn byte_stream(pieces: Vec<Result<Bytes>>) -> ObjectBytes {
         stream::iter(pieces).boxed()
     }
 
-    async fn whole(files: &Files, name: &str, range: Range<u64>) -> Result<Vec<u8>> {
+    async fn read_range(files: &Files, name: &str, range: Range<u64>) -> Result<Vec<u8>> {
         let pieces: Vec<Bytes> = files.read(name, range).await?.try_collect().await?;
         Ok(pieces.concat())
     }
 
     #[tokio::test]
-    async fn an_object_is_there_whole_or_not_at_all() -> Outcome {
+    async fn writes_are_atomic() -> Outcome {
         let directory = tempfile::tempdir()?;
         let files = Files::new(directory.path().join("objects"));
         assert!(files.list().try_collect::<Vec<_>>().await?.is_empty());
-        files.write("aabb", given(vec![Ok(Bytes::from_static(b"12")), Ok(Bytes::from_static(b"345"))])).await?;
-        assert_eq!(whole(&files, "aabb", 0..5).await?, b"12345");
-        assert_eq!(whole(&files, "aabb", 1..4).await?, b"234");
+        files.write("aabb", byte_stream(vec![Ok(Bytes::from_static(b"12")), Ok(Bytes::from_static(b"345"))])).await?;
+        assert_eq!(read_range(&files, "aabb", 0..5).await?, b"12345");
+        assert_eq!(read_range(&files, "aabb", 1..4).await?, b"234");
         let lost = Error::new(ErrorKind::ProtocolViolation, "the client is gone");
-        let failed = files.write("ccdd", given(vec![Ok(Bytes::from_static(b"12")), Err(lost)])).await;
+        let failed = files.write("ccdd", byte_stream(vec![Ok(Bytes::from_static(b"12")), Err(lost)])).await;
         assert_eq!(failed.map_err(|e| e.kind()), Err(ErrorKind::ProtocolViolation));
-        assert_eq!(whole(&files, "ccdd", 0..1).await.map_err(|e| e.kind()), Err(ErrorKind::NoRow));
+        assert_eq!(read_range(&files, "ccdd", 0..1).await.map_err(|e| e.kind()), Err(ErrorKind::NoRow));
         let names: Vec<String> = files.list().map_ok(|entry| entry.name).try_collect().await?;
         assert_eq!(names, ["aabb"]);
         files.remove("aabb").await?;
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_crash_leaves_is_listed() -> Outcome {
+    async fn lists_partial_files_left_by_a_crash() -> Outcome {
         let directory = tempfile::tempdir()?;
         let files = Files::new(directory.path());
         fs::create_dir_all(directory.path().join("bb"))?;

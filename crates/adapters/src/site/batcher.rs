@@ -6,7 +6,7 @@
 //! wait for two round trips.
 //!
 //! A caller that has just received a response usually sends another request immediately, possibly to another batcher. A
-//! new batch therefore waits briefly until all of these [`Regulars`] have sent a request. Otherwise the callers would
+//! new batch therefore waits briefly until all of these [`ExpectedCallers`] have sent a request. Otherwise the callers would
 //! split into two alternating groups, which doubles the number of batches. If callers do not return, the batcher backs
 //! off from waiting.
 //!
@@ -17,7 +17,7 @@
 //! If the holder is cancelled, the lane passes to the next queued caller, and the other callers in its batch resubmit
 //! their requests. The queue is bounded by the number of callers.
 
-use crate::nearby::event_loop;
+use crate::per_event_loop::event_loop;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::future::Future;
@@ -28,127 +28,127 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// The maximum number of concurrent batches.
-const MOST_LANES: u32 = 8;
+const MAX_LANES: u32 = 8;
 
 /// The maximum number of requests in a batch.
-const MOST: usize = 64;
+const MAX_BATCH_SIZE: usize = 64;
 
 /// How long a batch waits for the next expected caller.
-const PATIENCE: Duration = Duration::from_micros(60);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_micros(60);
 
 /// How long a caller is expected to return after its last response.
-const RECENT: Duration = Duration::from_millis(1);
+const RETURN_WINDOW: Duration = Duration::from_millis(1);
 
 /// The maximum number of times that a batch polls for expected callers.
-const LOOKS: u32 = 64;
+const MAX_POLLS: u32 = 64;
 
 /// Limits the backoff. If callers never return, one batch in two to the power of this value still waits for them.
-const RARELY: u32 = 6;
+const MAX_BACKOFF_EXPONENT: u32 = 6;
 
 /// Combines concurrent requests of type `Q` into batches. Each request gets a response of type `A`.
 pub(super) struct Batcher<Q, A> {
     state: Arc<Mutex<State<Q, A>>>,
-    regulars: Arc<Regulars>,
+    expected_callers: Arc<ExpectedCallers>,
 }
 
 struct State<Q, A> {
-    taken: u32,
+    lanes_in_use: u32,
     /// The moving average of batch latency in microseconds. Each new sample has a weight of 1/8.
-    took: u32,
-    waiting: VecDeque<(Q, Waiting<Q, A>)>,
+    average_latency_micros: u32,
+    waiting: VecDeque<(Q, Waiter<Q, A>)>,
 }
 
 /// Tracks callers that have just received a response and are likely to send another request. Several batchers can share
 /// it.
 #[derive(Default)]
-pub(super) struct Regulars(Mutex<Expected>);
+pub(super) struct ExpectedCallers(Mutex<ArrivalStats>);
 
 #[derive(Default)]
-struct Expected {
+struct ArrivalStats {
     /// The time of the latest response.
-    last: Option<Instant>,
+    last_response: Option<Instant>,
     /// The number of callers expected as of the latest response. The next field counts those that have not returned
     /// yet.
-    answered: usize,
-    away: usize,
+    expected_count: usize,
+    not_returned: usize,
     /// The number of unsuccessful waits since callers last returned.
-    vain: u32,
+    failed_waits: u32,
     /// The number of batches started.
-    begun: u32,
+    batches_started: u32,
 }
 
 /// A queued caller.
-struct Waiting<Q, A> {
+struct Waiter<Q, A> {
     /// The event loop on which the caller runs.
-    at: Option<ThreadId>,
-    told: oneshot::Sender<Turn<Q, A>>,
+    loop_id: Option<ThreadId>,
+    sender: oneshot::Sender<Wakeup<Q, A>>,
 }
 
 /// The message that wakes a queued caller.
-enum Turn<Q, A> {
+enum Wakeup<Q, A> {
     /// The caller's response, and responses that it must forward to other callers on its event loop.
-    Answer(A, Vec<Answered<Q, A>>),
+    Response(A, Vec<Delivery<Q, A>>),
     /// A lane: the caller must run the next batch.
     Lane(Lane<Q, A>),
 }
 
 /// A response and its recipient.
-type Answered<Q, A> = (Waiting<Q, A>, A);
+type Delivery<Q, A> = (Waiter<Q, A>, A);
 
 /// A permit to run one batch. Dropping it passes it to a queued caller, if there is one.
 struct Lane<Q, A>(Option<Arc<Mutex<State<Q, A>>>>);
 
 impl<Q, A> Default for Batcher<Q, A> {
     fn default() -> Self {
-        Batcher::among(Arc::default())
+        Batcher::with_expected_callers(Arc::default())
     }
 }
 
 impl<Q, A> State<Q, A> {
     fn new() -> Self {
-        State { taken: 0, took: 0, waiting: VecDeque::new() }
+        State { lanes_in_use: 0, average_latency_micros: 0, waiting: VecDeque::new() }
     }
 
     fn lanes(&self) -> u32 {
-        (1 + self.took / 1000).min(MOST_LANES)
+        (1 + self.average_latency_micros / 1000).min(MAX_LANES)
     }
 
     /// Adds a batch's latency to the moving average.
-    fn learn(&mut self, took: Duration) {
-        let took = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
-        self.took = self.took - self.took / 8 + took / 8;
+    fn record_latency(&mut self, latency: Duration) {
+        let latency = u32::try_from(latency.as_micros()).unwrap_or(u32::MAX);
+        self.average_latency_micros = self.average_latency_micros - self.average_latency_micros / 8 + latency / 8;
     }
 
     /// Returns true if enough requests are queued to fill a batch.
     fn is_full(&self) -> bool {
-        self.waiting.len() >= MOST - 1
+        self.waiting.len() >= MAX_BATCH_SIZE - 1
     }
 }
 
-impl Expected {
+impl ArrivalStats {
     /// Stops expecting callers if the latest response is too old.
-    fn forget(&mut self, now: Instant) {
-        if self.last.is_none_or(|last| now - last >= RECENT) {
-            self.away = 0;
+    fn expire(&mut self, now: Instant) {
+        if self.last_response.is_none_or(|last| now - last >= RETURN_WINDOW) {
+            self.not_returned = 0;
         }
     }
 
     /// Records that `count` more callers have received a response.
-    fn answer(&mut self, now: Instant, count: usize) {
-        self.forget(now);
-        self.last = Some(now);
-        self.away += count;
-        self.answered = self.away;
+    fn record_responses(&mut self, now: Instant, count: usize) {
+        self.expire(now);
+        self.last_response = Some(now);
+        self.not_returned += count;
+        self.expected_count = self.not_returned;
     }
 
     /// Counts a new batch and returns how many times it may poll for expected callers.
-    fn looks(&mut self, now: Instant) -> u32 {
-        self.forget(now);
-        self.begun = self.begun.wrapping_add(1);
-        if self.away == 0 {
+    fn next_poll_budget(&mut self, now: Instant) -> u32 {
+        self.expire(now);
+        self.batches_started = self.batches_started.wrapping_add(1);
+        if self.not_returned == 0 {
             0
-        } else if self.begun.is_multiple_of(1 << self.vain.min(RARELY)) {
-            LOOKS
+        } else if self.batches_started.is_multiple_of(1 << self.failed_waits.min(MAX_BACKOFF_EXPONENT)) {
+            MAX_POLLS
         } else {
             1
         }
@@ -156,104 +156,104 @@ impl Expected {
 
     /// Updates the backoff after a wait that was allowed the given number of polls. The wait was successful if at least
     /// half of the callers returned.
-    fn looked(&mut self, looks: u32) {
-        if self.away * 2 <= self.answered {
-            self.vain = 0;
-        } else if looks == LOOKS {
-            self.vain = self.vain.saturating_add(1);
+    fn record_wait(&mut self, max_polls: u32) {
+        if self.not_returned * 2 <= self.expected_count {
+            self.failed_waits = 0;
+        } else if max_polls == MAX_POLLS {
+            self.failed_waits = self.failed_waits.saturating_add(1);
         }
     }
 }
 
-impl Regulars {
+impl ExpectedCallers {
     /// Records a new request. Callers are not identified, so any request counts as a returning caller.
-    fn came(&self) {
+    fn record_arrival(&self) {
         let mut expected = self.0.lock();
-        expected.away = expected.away.saturating_sub(1);
+        expected.not_returned = expected.not_returned.saturating_sub(1);
     }
 }
 
 impl<Q, A> Batcher<Q, A> {
     /// Creates a batcher that shares its expected callers with other batchers.
-    pub(super) fn among(regulars: Arc<Regulars>) -> Self {
-        Batcher { state: Arc::new(Mutex::new(State::new())), regulars }
+    pub(super) fn with_expected_callers(expected_callers: Arc<ExpectedCallers>) -> Self {
+        Batcher { state: Arc::new(Mutex::new(State::new())), expected_callers }
     }
 }
 
 impl<Q: Clone, A> Batcher<Q, A> {
     /// Submits a request and returns its response. `run` executes a batch and returns the responses in request order.
-    pub(super) async fn ask<F: Future<Output = Vec<A>>>(&self, request: Q, run: impl Fn(Vec<Q>) -> F) -> A {
-        self.regulars.came();
+    pub(super) async fn submit<F: Future<Output = Vec<A>>>(&self, request: Q, run: impl Fn(Vec<Q>) -> F) -> A {
+        self.expected_callers.record_arrival();
         loop {
-            let lane = match self.enter(&request) {
+            let lane = match self.acquire_or_enqueue(&request) {
                 Ok(lane) => lane,
-                Err(coming) => match coming.await {
-                    Ok(Turn::Answer(answer, others)) => {
-                        others.into_iter().for_each(|other| tell(other, vec![]));
-                        return answer;
+                Err(receiver) => match receiver.await {
+                    Ok(Wakeup::Response(response, others)) => {
+                        others.into_iter().for_each(|other| deliver(other, vec![]));
+                        return response;
                     }
-                    Ok(Turn::Lane(lane)) => lane,
+                    Ok(Wakeup::Lane(lane)) => lane,
                     // The caller that was running this request's batch was cancelled. Resubmit the request.
                     Err(_) => continue,
                 },
             };
-            self.wait().await;
-            let (requests, others) = self.batch(request.clone());
+            self.wait_for_expected_callers().await;
+            let (requests, others) = self.take_batch(request.clone());
             let began = Instant::now();
-            let mut answers = run(requests).await.into_iter();
+            let mut responses = run(requests).await.into_iter();
             let now = Instant::now();
-            self.state.lock().learn(now - began);
-            self.regulars.0.lock().answer(now, others.len() + 1);
-            let own = answers.next();
+            self.state.lock().record_latency(now - began);
+            self.expected_callers.0.lock().record_responses(now, others.len() + 1);
+            let own = responses.next();
             drop(lane);
-            spread(others.into_iter().zip(answers));
+            distribute(others.into_iter().zip(responses));
             if let Some(own) = own {
                 return own;
             }
         }
     }
 
-    fn enter(&self, request: &Q) -> Result<Lane<Q, A>, oneshot::Receiver<Turn<Q, A>>> {
+    fn acquire_or_enqueue(&self, request: &Q) -> Result<Lane<Q, A>, oneshot::Receiver<Wakeup<Q, A>>> {
         let mut state = self.state.lock();
-        if state.taken < state.lanes() {
-            state.taken += 1;
+        if state.lanes_in_use < state.lanes() {
+            state.lanes_in_use += 1;
             return Ok(Lane(Some(self.state.clone())));
         }
-        let (told, coming) = oneshot::channel();
-        state.waiting.push_back((request.clone(), Waiting { at: event_loop(), told }));
-        Err(coming)
+        let (sender, receiver) = oneshot::channel();
+        state.waiting.push_back((request.clone(), Waiter { loop_id: event_loop(), sender }));
+        Err(receiver)
     }
 
     /// Waits for expected callers as long as they keep arriving.
-    async fn wait(&self) {
+    async fn wait_for_expected_callers(&self) {
         let mut since = Instant::now();
-        let looks = self.regulars.0.lock().looks(since);
-        if looks == 0 {
+        let max_polls = self.expected_callers.0.lock().next_poll_budget(since);
+        if max_polls == 0 {
             return;
         }
-        let mut away = usize::MAX;
-        for look in 1..=looks {
+        let mut not_returned = usize::MAX;
+        for poll in 1..=max_polls {
             tokio::task::yield_now().await;
             let is_full = self.state.lock().is_full();
-            let (mut expected, now) = (self.regulars.0.lock(), Instant::now());
+            let (mut expected, now) = (self.expected_callers.0.lock(), Instant::now());
             // Restart the timeout if a caller returned or more responses were sent.
-            if expected.away != away {
-                (away, since) = (expected.away, now);
+            if expected.not_returned != not_returned {
+                (not_returned, since) = (expected.not_returned, now);
             }
-            if away == 0 || is_full || look == looks || now - since >= PATIENCE {
-                return expected.looked(looks);
+            if not_returned == 0 || is_full || poll == max_polls || now - since >= ARRIVAL_TIMEOUT {
+                return expected.record_wait(max_polls);
             }
         }
     }
 
     /// Takes a batch from the queue. Returns its requests, starting with `first`, and the callers waiting for the
     /// others.
-    fn batch(&self, first: Q) -> (Vec<Q>, Vec<Waiting<Q, A>>) {
+    fn take_batch(&self, first: Q) -> (Vec<Q>, Vec<Waiter<Q, A>>) {
         let mut state = self.state.lock();
-        let count = state.waiting.len().min(MOST - 1);
+        let count = state.waiting.len().min(MAX_BATCH_SIZE - 1);
         let (mut requests, mut others) = (Vec::with_capacity(count + 1), Vec::with_capacity(count));
         requests.push(first);
-        for (request, other) in state.waiting.drain(..count).filter(|(_, other)| !other.told.is_closed()) {
+        for (request, other) in state.waiting.drain(..count).filter(|(_, other)| !other.sender.is_closed()) {
             requests.push(request);
             others.push(other);
         }
@@ -262,31 +262,31 @@ impl<Q: Clone, A> Batcher<Q, A> {
 }
 
 /// Delivers responses directly to callers on this event loop, and through one forwarding caller on each other loop.
-fn spread<Q, A>(answers: impl Iterator<Item = Answered<Q, A>>) {
+fn distribute<Q, A>(responses: impl Iterator<Item = Delivery<Q, A>>) {
     let here = event_loop();
-    let mut elsewhere: Vec<Vec<Answered<Q, A>>> = vec![];
-    for answered in answers {
-        let at = answered.0.at;
-        match elsewhere.iter_mut().find(|group| group[0].0.at == at) {
-            _ if at == here => tell(answered, vec![]),
-            Some(group) => group.push(answered),
-            None => elsewhere.push(vec![answered]),
+    let mut elsewhere: Vec<Vec<Delivery<Q, A>>> = vec![];
+    for delivery in responses {
+        let loop_id = delivery.0.loop_id;
+        match elsewhere.iter_mut().find(|group| group[0].0.loop_id == loop_id) {
+            _ if loop_id == here => deliver(delivery, vec![]),
+            Some(group) => group.push(delivery),
+            None => elsewhere.push(vec![delivery]),
         }
     }
     for mut group in elsewhere {
         if let Some(first) = group.pop() {
-            tell(first, group);
+            deliver(first, group);
         }
     }
 }
 
 /// Sends a response to one caller, together with the responses that it must forward.
-fn tell<Q, A>((mut one, mut answer): Answered<Q, A>, mut others: Vec<Answered<Q, A>>) {
-    while let Err(Turn::Answer(_, back)) = one.told.send(Turn::Answer(answer, others)) {
+fn deliver<Q, A>((mut one, mut response): Delivery<Q, A>, mut others: Vec<Delivery<Q, A>>) {
+    while let Err(Wakeup::Response(_, back)) = one.sender.send(Wakeup::Response(response, others)) {
         // The recipient was cancelled, so the next one has to forward the responses.
         others = back;
         let Some(next) = others.pop() else { return };
-        (one, answer) = next;
+        (one, response) = next;
     }
 }
 
@@ -297,22 +297,22 @@ impl<Q, A> Drop for Lane<Q, A> {
         loop {
             let next = {
                 let mut state = batcher.lock();
-                let near = state.waiting.iter().position(|(_, one)| one.at == here);
+                let near = state.waiting.iter().position(|(_, one)| one.loop_id == here);
                 let next = state.waiting.remove(near.unwrap_or(0));
                 if next.is_none() {
-                    state.taken -= 1;
+                    state.lanes_in_use -= 1;
                 }
                 next
             };
             let Some((_, next)) = next else { return };
-            match next.told.send(Turn::Lane(Lane(Some(batcher)))) {
+            match next.sender.send(Wakeup::Lane(Lane(Some(batcher)))) {
                 Ok(()) => return,
                 // That caller was cancelled. Offer the lane to the next one.
-                Err(Turn::Lane(mut lane)) => match lane.0.take() {
+                Err(Wakeup::Lane(mut lane)) => match lane.0.take() {
                     Some(back) => batcher = back,
                     None => return,
                 },
-                Err(Turn::Answer(..)) => return,
+                Err(Wakeup::Response(..)) => return,
             }
         }
     }
@@ -325,113 +325,115 @@ mod tests {
     use tokio::sync::Semaphore;
 
     /// Waits for a permit, then responds to each request with its value and the batch size.
-    async fn sized(gate: &Semaphore, requests: Vec<u32>) -> Vec<(u32, usize)> {
-        gate.acquire().await.expect("the semaphore is never closed").forget();
+    async fn respond_with_batch_size(semaphore: &Semaphore, requests: Vec<u32>) -> Vec<(u32, usize)> {
+        semaphore.acquire().await.expect("the semaphore is never closed").forget();
         let size = requests.len();
         requests.into_iter().map(|request| (request, size)).collect()
     }
 
     /// Polls `first` until it has started its batch, before any other request arrives.
-    fn begins(first: &mut (impl Future + Unpin)) {
+    fn start_first_batch(first: &mut (impl Future + Unpin)) {
         assert!((0..2).all(|_| (&mut *first).now_or_never().is_none()));
     }
 
     #[tokio::test]
-    async fn who_comes_alone_does_not_wait() {
-        let (batcher, gate) = (Batcher::default(), Semaphore::new(1));
-        assert_eq!(batcher.ask(7, |requests| sized(&gate, requests)).await, (7, 1));
-        assert_eq!(batcher.state.lock().taken, 0);
+    async fn single_request_runs_immediately() {
+        let (batcher, semaphore) = (Batcher::default(), Semaphore::new(1));
+        assert_eq!(batcher.submit(7, |requests| respond_with_batch_size(&semaphore, requests)).await, (7, 1));
+        assert_eq!(batcher.state.lock().lanes_in_use, 0);
     }
 
     #[tokio::test]
-    async fn who_comes_meanwhile_goes_together() {
-        let (batcher, gate) = (Batcher::default(), Semaphore::new(0));
-        let mut asked: Vec<_> = (0..8).map(|n| Box::pin(batcher.ask(n, |requests| sized(&gate, requests)))).collect();
-        begins(&mut asked[0]);
-        let answering = futures::future::join_all(asked);
+    async fn queued_requests_share_one_batch() {
+        let (batcher, semaphore) = (Batcher::default(), Semaphore::new(0));
+        let mut pending: Vec<_> = (0..8)
+            .map(|n| Box::pin(batcher.submit(n, |requests| respond_with_batch_size(&semaphore, requests))))
+            .collect();
+        start_first_batch(&mut pending[0]);
+        let answering = futures::future::join_all(pending);
         let opening = async {
             tokio::task::yield_now().await;
-            gate.add_permits(2);
+            semaphore.add_permits(2);
         };
-        let (answers, ()) = tokio::join!(answering, opening);
-        assert_eq!(answers, [(0, 1), (1, 7), (2, 7), (3, 7), (4, 7), (5, 7), (6, 7), (7, 7)]);
-        assert_eq!(batcher.state.lock().taken, 0);
+        let (responses, ()) = tokio::join!(answering, opening);
+        assert_eq!(responses, [(0, 1), (1, 7), (2, 7), (3, 7), (4, 7), (5, 7), (6, 7), (7, 7)]);
+        assert_eq!(batcher.state.lock().lanes_in_use, 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_asks_again_at_once_is_waited_for() {
+    async fn batch_waits_for_returning_callers() {
         let batcher = Batcher::default();
-        let ask = |n| {
-            batcher.ask(n, async |requests: Vec<u32>| {
+        let submit = |n| {
+            batcher.submit(n, async |requests: Vec<u32>| {
                 tokio::task::yield_now().await;
                 vec![requests.len(); requests.len()]
             })
         };
-        let twice = (0..4).map(async |n| (ask(n).await, ask(n).await));
+        let twice = (0..4).map(async |n| (submit(n).await, submit(n).await));
         // The first caller runs alone, and then with the other three. Their second requests form a third batch.
         assert_eq!(futures::future::join_all(twice).await, [(1, 4), (4, 3), (4, 3), (4, 3)]);
     }
 
     #[test]
-    fn who_does_not_come_is_soon_waited_for_rarely() {
-        let (mut expected, mut waited, mut now) = (Expected::default(), 0, Instant::now());
+    fn backs_off_when_callers_do_not_return() {
+        let (mut expected, mut waited, mut now) = (ArrivalStats::default(), 0, Instant::now());
         for _ in 0..640 {
-            now += RECENT;
-            expected.answer(now, 8);
-            let looks = expected.looks(now);
-            expected.looked(looks);
-            waited += u32::from(looks == LOOKS);
+            now += RETURN_WINDOW;
+            expected.record_responses(now, 8);
+            let max_polls = expected.next_poll_budget(now);
+            expected.record_wait(max_polls);
+            waited += u32::from(max_polls == MAX_POLLS);
         }
         assert!((10..20).contains(&waited), "{waited}");
         // Half of the callers return.
-        expected.away = 4;
-        expected.looked(1);
-        assert_eq!(expected.looks(now), LOOKS);
+        expected.not_returned = 4;
+        expected.record_wait(1);
+        assert_eq!(expected.next_poll_budget(now), MAX_POLLS);
         // The callers are no longer expected.
-        assert_eq!(expected.looks(now + RECENT), 0);
+        assert_eq!(expected.next_poll_budget(now + RETURN_WINDOW), 0);
     }
 
     #[tokio::test]
-    async fn who_asks_elsewhere_is_waited_for_no_more() {
-        let regulars = Arc::<Regulars>::default();
-        let [one, other] = [(); 2].map(|()| Batcher::among(regulars.clone()));
-        let expected = |away| assert_eq!(regulars.0.lock().away, away);
-        assert_eq!(one.ask(1, async |requests: Vec<u32>| requests).await, 1);
+    async fn request_to_another_batcher_counts_as_return() {
+        let expected_callers = Arc::<ExpectedCallers>::default();
+        let [one, other] = [(); 2].map(|()| Batcher::with_expected_callers(expected_callers.clone()));
+        let expected = |not_returned| assert_eq!(expected_callers.0.lock().not_returned, not_returned);
+        assert_eq!(one.submit(1, async |requests: Vec<u32>| requests).await, 1);
         expected(1);
-        let asked = other.ask(2, async |requests: Vec<u32>| {
+        let pending = other.submit(2, async |requests: Vec<u32>| {
             expected(0);
             requests
         });
-        assert_eq!(asked.await, 2);
+        assert_eq!(pending.await, 2);
     }
 
     #[tokio::test]
-    async fn those_who_go_away_hold_up_nobody() {
-        let (batcher, gate) = (Batcher::default(), Semaphore::new(0));
-        let ask = |n| Box::pin(batcher.ask(n, |requests| sized(&gate, requests)));
-        let mut asked: Vec<_> = (0..6).map(ask).collect();
-        begins(&mut asked[0]);
-        for one in &mut asked[1..] {
+    async fn cancelled_callers_do_not_block_others() {
+        let (batcher, semaphore) = (Batcher::default(), Semaphore::new(0));
+        let submit = |n| Box::pin(batcher.submit(n, |requests| respond_with_batch_size(&semaphore, requests)));
+        let mut pending: Vec<_> = (0..6).map(submit).collect();
+        start_first_batch(&mut pending[0]);
+        for one in &mut pending[1..] {
             assert!(one.now_or_never().is_none());
         }
         // One caller is running and five are queued. Cancel the first three, so that the lane passes to the fourth.
-        (0..3).for_each(|_| drop(asked.remove(0)));
-        gate.add_permits(6);
-        let answers = futures::future::join_all(asked).await;
-        assert_eq!(answers, [(3, 3), (4, 3), (5, 3)]);
-        assert_eq!(batcher.state.lock().taken, 0);
+        (0..3).for_each(|_| drop(pending.remove(0)));
+        semaphore.add_permits(6);
+        let responses = futures::future::join_all(pending).await;
+        assert_eq!(responses, [(3, 3), (4, 3), (5, 3)]);
+        assert_eq!(batcher.state.lock().lanes_in_use, 0);
     }
 
     /// Waits for a permit, then responds to each request with the first request of the batch.
-    async fn led(gate: &Semaphore, requests: Vec<u32>) -> Vec<u32> {
-        gate.acquire().await.expect("the semaphore is never closed").forget();
+    async fn respond_with_first_request(semaphore: &Semaphore, requests: Vec<u32>) -> Vec<u32> {
+        semaphore.acquire().await.expect("the semaphore is never closed").forget();
         vec![requests[0]; requests.len()]
     }
 
     #[test]
-    fn a_lane_stays_on_its_event_loop_and_answers_reach_others() {
-        let (batcher, gate) = (Batcher::default(), Semaphore::new(0));
-        let ask = |n| batcher.ask(n, |requests| led(&gate, requests));
+    fn lane_stays_on_its_event_loop_and_responses_reach_other_loops() {
+        let (batcher, semaphore) = (Batcher::default(), Semaphore::new(0));
+        let submit = |n| batcher.submit(n, |requests| respond_with_first_request(&semaphore, requests));
         let wait_for = |count| {
             while batcher.state.lock().waiting.len() < count {
                 std::thread::yield_now();
@@ -442,47 +444,48 @@ mod tests {
         let (here, there) = std::thread::scope(|scope| {
             let here = scope.spawn(|| {
                 event_loop().block_on(async {
-                    let mut first = Box::pin(ask(0));
-                    begins(&mut first);
+                    let mut first = Box::pin(submit(0));
+                    start_first_batch(&mut first);
                     begun.wait();
                     // The other loop's requests are queued first, but the lane must stay on this loop.
                     wait_for(3);
-                    tokio::join!(first, ask(1))
+                    tokio::join!(first, submit(1))
                 })
             });
             let there = scope.spawn(|| {
                 begun.wait();
-                event_loop().block_on(async { tokio::join!(ask(2), ask(3), ask(4)) })
+                event_loop().block_on(async { tokio::join!(submit(2), submit(3), submit(4)) })
             });
             wait_for(4);
-            gate.add_permits(2);
+            semaphore.add_permits(2);
             (here.join().expect("the thread should not panic"), there.join().expect("the thread should not panic"))
         });
         assert_eq!((here, there), ((0, 1), (1, 1, 1)));
     }
 
     #[test]
-    fn who_is_gone_passes_nothing_on_and_costs_nobody_an_answer() {
-        let (senders, mut receivers): (Vec<_>, Vec<_>) = (0..4).map(|_| oneshot::channel::<Turn<(), u32>>()).unzip();
+    fn next_caller_forwards_responses_if_recipient_is_cancelled() {
+        let (senders, mut receivers): (Vec<_>, Vec<_>) = (0..4).map(|_| oneshot::channel::<Wakeup<(), u32>>()).unzip();
         receivers.remove(3);
-        let mut answers: Vec<_> = senders.into_iter().map(|told| Waiting { at: None, told }).zip(0..).collect();
-        let first = answers.pop().expect("there are four responses");
-        tell(first, answers);
-        let told: Vec<_> = receivers.iter_mut().map(|one| one.try_recv().ok()).collect();
-        let [None, None, Some(Turn::Answer(2, others))] = &told[..] else {
+        let mut responses: Vec<_> =
+            senders.into_iter().map(|sender| Waiter { loop_id: None, sender }).zip(0..).collect();
+        let first = responses.pop().expect("there are four responses");
+        deliver(first, responses);
+        let sender: Vec<_> = receivers.iter_mut().map(|one| one.try_recv().ok()).collect();
+        let [None, None, Some(Wakeup::Response(2, others))] = &sender[..] else {
             panic!("the next caller should receive the responses")
         };
-        assert_eq!(others.iter().map(|(_, answer)| *answer).collect::<Vec<_>>(), [0, 1]);
+        assert_eq!(others.iter().map(|(_, response)| *response).collect::<Vec<_>>(), [0, 1]);
     }
 
     #[test]
-    fn who_is_far_away_has_more_lanes() {
+    fn lane_count_grows_with_latency() {
         let mut state = State::<(), ()>::new();
-        for (took, lanes) in [(300, 1), (50_000, 7), (50_000, 8), (100, 8)] {
-            state.learn(Duration::from_micros(took));
-            assert_eq!(state.lanes(), lanes, "{took}");
+        for (latency, lanes) in [(300, 1), (50_000, 7), (50_000, 8), (100, 8)] {
+            state.record_latency(Duration::from_micros(latency));
+            assert_eq!(state.lanes(), lanes, "{latency}");
         }
-        (0..60).for_each(|_| state.learn(Duration::from_micros(100)));
+        (0..60).for_each(|_| state.record_latency(Duration::from_micros(100)));
         assert_eq!(state.lanes(), 1);
     }
 }

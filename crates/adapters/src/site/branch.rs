@@ -1,6 +1,6 @@
 //! The engine-independent state of a branch at an external database: its phase, savepoints and first error.
 //!
-//! Invariant: a savepoint, or a rollback to one, is queued until [`State::outstanding`] returns it for sending. All
+//! Invariant: a savepoint, or a rollback to one, is queued until [`State::take_savepoint_commands`] returns it for sending. All
 //! savepoints are queued again when a new server transaction starts.
 
 use super::name::SiteName;
@@ -29,9 +29,9 @@ struct Savepoint {
 
 /// The effect on the server of a rollback to a savepoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Return {
+pub(super) enum SavepointRollback {
     /// The server has nothing to undo.
-    Unnoticed,
+    LocalOnly,
     /// The server must also roll back to the savepoint.
     AtServer,
 }
@@ -49,7 +49,7 @@ pub(super) struct State<L, R> {
     pub(super) snapshot: Timestamp,
     savepoints: Vec<Savepoint>,
     /// The savepoint that the server must roll back to before any other command.
-    back_to: Option<usize>,
+    pending_rollback: Option<usize>,
     /// The first error. Once it is set, only a rollback is allowed.
     failed: Option<Error>,
     ended: bool,
@@ -66,7 +66,7 @@ impl<L, R: Default> State<L, R> {
             locked: false,
             snapshot,
             savepoints: vec![],
-            back_to: None,
+            pending_rollback: None,
             failed: None,
             ended: false,
         }
@@ -89,25 +89,25 @@ impl<L, R: Default> State<L, R> {
     }
 
     /// Takes the read transaction's connection. The flag is true if the transaction belongs to an earlier statement.
-    pub(super) fn take_reading(&mut self) -> (Option<Arc<L>>, bool) {
+    pub(super) fn take_read_link(&mut self) -> (Option<Arc<L>>, bool) {
         (self.link.take(), std::mem::take(&mut self.stale))
     }
 
     /// Sets the connection of the read transaction.
-    pub(super) fn read_in(&mut self, link: Arc<L>) -> Result<Arc<L>> {
-        self.go_on_in(Phase::Reading, link)
+    pub(super) fn set_read_link(&mut self, link: Arc<L>) -> Result<Arc<L>> {
+        self.enter_phase(Phase::Reading, link)
     }
 
     /// Sets the connection of the main transaction, which has just begun, and queues all savepoints for it.
-    pub(super) fn write_in(&mut self, link: Arc<L>) -> Result<Arc<L>> {
-        self.back_to = None;
+    pub(super) fn set_write_link(&mut self, link: Arc<L>) -> Result<Arc<L>> {
+        self.pending_rollback = None;
         self.savepoints.iter_mut().for_each(|savepoint| savepoint.sent = false);
-        self.go_on_in(Phase::Writing, link)
+        self.enter_phase(Phase::Writing, link)
     }
 
     /// Sets the phase and the connection. Fails if the branch was rolled back while waiting for the connection, because
     /// the new transaction would never be ended.
-    fn go_on_in(&mut self, phase: Phase, link: Arc<L>) -> Result<Arc<L>> {
+    fn enter_phase(&mut self, phase: Phase, link: Arc<L>) -> Result<Arc<L>> {
         if self.ended {
             return Err(ended());
         }
@@ -116,7 +116,7 @@ impl<L, R: Default> State<L, R> {
     }
 
     /// Returns the connection of the main transaction, if that has started.
-    pub(super) fn writing(&self) -> Option<&Arc<L>> {
+    pub(super) fn write_link(&self) -> Option<&Arc<L>> {
         self.link.as_ref().filter(|_| self.phase == Phase::Writing)
     }
 
@@ -137,33 +137,33 @@ impl<L, R: Default> State<L, R> {
     }
 
     /// Rolls back to a savepoint. Returns `None` if it does not exist.
-    pub(super) fn rollback_to(&mut self, savepoint: u64) -> Option<Return> {
-        let at = usize::try_from(savepoint).ok()?;
-        let Savepoint { sent, wrote } = *self.savepoints.get(at)?;
-        self.savepoints.truncate(at + 1);
+    pub(super) fn rollback_to(&mut self, savepoint: u64) -> Option<SavepointRollback> {
+        let index = usize::try_from(savepoint).ok()?;
+        let Savepoint { sent, wrote } = *self.savepoints.get(index)?;
+        self.savepoints.truncate(index + 1);
         self.wrote = wrote;
         let failed = self.failed.take().is_some();
         if self.phase == Phase::Writing && sent {
-            self.back_to = Some(at);
-            return Some(Return::AtServer);
+            self.pending_rollback = Some(index);
+            return Some(SavepointRollback::AtServer);
         }
         if self.phase != Phase::Writing && failed {
             self.phase = Phase::Idle;
             self.link = None;
         }
-        Some(Return::Unnoticed)
+        Some(SavepointRollback::LocalOnly)
     }
 
     /// Takes the pending `ROLLBACK TO SAVEPOINT` command, if any.
-    pub(super) fn returning(&mut self) -> Option<String> {
-        self.back_to.take().map(|at| format!("ROLLBACK TO SAVEPOINT s{at}"))
+    pub(super) fn take_rollback_command(&mut self) -> Option<String> {
+        self.pending_rollback.take().map(|index| format!("ROLLBACK TO SAVEPOINT s{index}"))
     }
 
     /// Takes the pending savepoint commands, which must be sent before the next statement.
-    pub(super) fn outstanding(&mut self) -> Option<String> {
-        let mut commands = Vec::from_iter(self.returning());
-        for (at, savepoint) in self.savepoints.iter_mut().enumerate().filter(|(_, s)| !s.sent) {
-            commands.push(format!("SAVEPOINT s{at}"));
+    pub(super) fn take_savepoint_commands(&mut self) -> Option<String> {
+        let mut commands = Vec::from_iter(self.take_rollback_command());
+        for (index, savepoint) in self.savepoints.iter_mut().enumerate().filter(|(_, s)| !s.sent) {
+            commands.push(format!("SAVEPOINT s{index}"));
             savepoint.sent = true;
         }
         (!commands.is_empty()).then(|| commands.join("; "))
@@ -171,7 +171,7 @@ impl<L, R: Default> State<L, R> {
 }
 
 /// Checks that the branch is not read-only.
-pub(super) fn may_write(options: &BranchOptions, table: &Table) -> Result<()> {
+pub(super) fn check_writable(options: &BranchOptions, table: &Table) -> Result<()> {
     if !options.read_only {
         return Ok(());
     }

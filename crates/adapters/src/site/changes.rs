@@ -4,45 +4,45 @@
 //! If several updates change unique values, they are therefore executed by deleting all the old rows and inserting the
 //! new ones.
 
-use super::orders;
+use super::index_columns;
 use atoll_model::{Error, ErrorKind, Result, Row, Table, Value};
 use atoll_ports::site::RowChange;
 
 /// Row changes grouped by operation.
-pub(super) struct Sorted<'a> {
+pub(super) struct GroupedChanges<'a> {
     pub(super) deletes: Vec<&'a Row>,
     pub(super) updates: Vec<(&'a Row, &'a Row)>,
     pub(super) inserts: Vec<&'a Row>,
     unique: Vec<usize>,
 }
 
-impl<'a> Sorted<'a> {
+impl<'a> GroupedChanges<'a> {
     /// Groups the changes to a table by operation.
-    pub(super) fn of(table: &Table, changes: &'a [RowChange]) -> Result<Self> {
-        let unique = orders::unique_positions(table)?;
-        let mut sorted = Sorted { deletes: vec![], updates: vec![], inserts: vec![], unique };
+    pub(super) fn group(table: &Table, changes: &'a [RowChange]) -> Result<Self> {
+        let unique = index_columns::unique_positions(table)?;
+        let mut grouped = GroupedChanges { deletes: vec![], updates: vec![], inserts: vec![], unique };
         for change in changes {
             match change {
-                RowChange::Insert(row) => sorted.inserts.push(row),
-                RowChange::Update { old, new } => sorted.updates.push((old, new)),
-                RowChange::Delete(row) => sorted.deletes.push(row),
+                RowChange::Insert(row) => grouped.inserts.push(row),
+                RowChange::Update { old, new } => grouped.updates.push((old, new)),
+                RowChange::Delete(row) => grouped.deletes.push(row),
             }
         }
-        if sorted.updates.iter().filter(|(old, new)| differs(&sorted.unique, old, new)).count() > 1 {
-            let updates = std::mem::take(&mut sorted.updates);
-            let (moved, kept): (Vec<_>, Vec<_>) =
-                updates.into_iter().partition(|(old, new)| differs(&sorted.unique, old, new));
-            sorted.updates = kept;
+        if grouped.updates.iter().filter(|(old, new)| differs(&grouped.unique, old, new)).count() > 1 {
+            let updates = std::mem::take(&mut grouped.updates);
+            let (moved, in_place): (Vec<_>, Vec<_>) =
+                updates.into_iter().partition(|(old, new)| differs(&grouped.unique, old, new));
+            grouped.updates = in_place;
             for (old, new) in moved {
-                sorted.deletes.push(old);
-                sorted.inserts.push(new);
+                grouped.deletes.push(old);
+                grouped.inserts.push(new);
             }
         }
-        Ok(sorted)
+        Ok(grouped)
     }
 
     /// Returns the rows that add new values to the primary key or a unique index.
-    pub(super) fn coming(&self) -> Vec<&'a Row> {
+    pub(super) fn rows_with_new_unique_values(&self) -> Vec<&'a Row> {
         let moved = self.updates.iter().filter(|(old, new)| differs(&self.unique, old, new)).map(|(_, new)| *new);
         self.inserts.iter().copied().chain(moved).collect()
     }
@@ -59,12 +59,12 @@ pub(super) fn size(row: &Row) -> usize {
 
 /// The size limits of one statement.
 #[derive(Clone, Copy)]
-pub(super) struct Chunks {
+pub(super) struct ChunkLimits {
     pub(super) rows: usize,
     pub(super) bytes: usize,
 }
 
-impl Chunks {
+impl ChunkLimits {
     /// Splits `rows` into chunks within the limits. A row that exceeds the byte limit gets its own chunk.
     pub(super) fn chunks<T>(self, rows: &[T], size: impl Fn(&T) -> usize) -> Vec<&[T]> {
         let (mut chunks, mut rest) = (vec![], rows);
@@ -87,7 +87,7 @@ impl Chunks {
 ///
 /// # Errors
 /// `SerializationFailure` if the counts differ, which means that the transaction has lost its locks.
-pub(super) fn expect(table: &Table, touched: u64, rows: usize) -> Result<()> {
+pub(super) fn check_affected_rows(table: &Table, touched: u64, rows: usize) -> Result<()> {
     if touched == rows as u64 {
         return Ok(());
     }

@@ -10,7 +10,7 @@ pub(super) struct Clock(AtomicU64);
 
 impl Clock {
     /// Advances the clock to at least `time`, a timestamp from another clock.
-    pub(super) fn seen(&self, time: Timestamp) {
+    pub(super) fn observe(&self, time: Timestamp) {
         self.0.fetch_max(time.0, Ordering::Relaxed);
     }
 

@@ -48,23 +48,27 @@ impl Batch {
     /// Builds the record batch.
     pub(super) fn finish(self) -> Result<RecordBatch> {
         let columns = self.columns.into_iter().map(ColumnBuilder::finish).collect();
-        of_columns(self.schema, columns, self.rows)
+        batch_from_columns(self.schema, columns, self.rows)
     }
 }
 
 /// Builds a record batch from finished columns. `rows` gives the row count even if there are no columns.
-pub(super) fn of_columns(schema: SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+pub(super) fn batch_from_columns(schema: SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     RecordBatch::try_new_with_options(schema, columns, &RecordBatchOptions::new().with_row_count(Some(rows)))
         .map_err(|e| Error::internal(format!("could not build record batch from site data: {e}")))
 }
 
 /// Returns batches without columns that have `rows` rows in total and at most `size` rows each.
-pub(super) fn of_no_columns(schema: SchemaRef, rows: usize, size: usize) -> impl Iterator<Item = Result<RecordBatch>> {
+pub(super) fn zero_column_batches(
+    schema: SchemaRef,
+    rows: usize,
+    size: usize,
+) -> impl Iterator<Item = Result<RecordBatch>> {
     let mut left = rows;
     std::iter::from_fn(move || {
         let rows = left.min(size);
         left -= rows;
-        (rows > 0).then(|| of_columns(schema.clone(), vec![], rows))
+        (rows > 0).then(|| batch_from_columns(schema.clone(), vec![], rows))
     })
 }
 

@@ -6,11 +6,11 @@ use super::name::SiteName;
 use atoll_model::{Error, ErrorKind, FragmentId, Index, IndexId, Result, Table};
 
 /// Checks that a schema change does not require altering the adopted table `relation`.
-pub(super) fn keep_adopted(relation: &str, before: Option<&Table>, table: &Table) -> Result<()> {
+pub(super) fn check_adopted_unchanged(relation: &str, before: Option<&Table>, table: &Table) -> Result<()> {
     if before.is_none_or(|before| same_shape(before, table)) {
         return Ok(());
     }
-    Err(of_adopted("altering", relation, table)
+    Err(unsupported_on_adopted("altering", relation, table)
         .hint("Alter the adopted table at its site, then drop the table in Atoll and adopt it again."))
 }
 
@@ -21,28 +21,28 @@ fn same_shape(a: &Table, b: &Table) -> bool {
 }
 
 /// Returns the definition of the index to build. Fails if the replica is an adopted table, which `adopted` then names.
-pub(super) fn new_index<'a>(table: &'a Table, index: IndexId, adopted: Option<&str>) -> Result<&'a Index> {
+pub(super) fn index_to_build<'a>(table: &'a Table, index: IndexId, adopted: Option<&str>) -> Result<&'a Index> {
     let missing = || Error::internal(format!("table \"{}\" has no such index", table.name));
     let index = table.index(index).ok_or_else(missing)?;
     let Some(relation) = adopted else { return Ok(index) };
-    Err(of_adopted("creating an index on", relation, table)
+    Err(unsupported_on_adopted("creating an index on", relation, table)
         .hint("Create the index at its site, then drop and adopt the table again."))
 }
 
-fn of_adopted(what: &str, relation: &str, table: &Table) -> Error {
-    Error::unsupported(format!("{what} table \"{}\" is not supported", table.name))
+fn unsupported_on_adopted(operation: &str, relation: &str, table: &Table) -> Error {
+    Error::unsupported(format!("{operation} table \"{}\" is not supported", table.name))
         .detail(format!("One of its fragments is the adopted table {relation}."))
 }
 
 /// Checks that no remaining column changes its type.
-pub(super) fn keep_types(before: &Table, table: &Table) -> Result<()> {
+pub(super) fn check_types_unchanged(before: &Table, table: &Table) -> Result<()> {
     let changed = table.columns.iter().find(|c| before.columns.iter().any(|old| old.id == c.id && old.ty != c.ty));
     let Some(column) = changed else { return Ok(()) };
     Err(Error::unsupported(format!("changing the type of column \"{}\" at a site is not supported", column.name)))
 }
 
 /// Checks that the table's key is unchanged.
-pub(super) fn keep_key(before: &Table, table: &Table) -> Result<()> {
+pub(super) fn check_key_unchanged(before: &Table, table: &Table) -> Result<()> {
     if before.key == table.key {
         return Ok(());
     }
@@ -51,19 +51,24 @@ pub(super) fn keep_key(before: &Table, table: &Table) -> Result<()> {
 
 /// Returns the error for a new replica whose table already has rows. Such a table belongs to another Atoll database
 /// with the same ids.
-pub(super) fn holds_rows(relation: &str, site: &SiteName) -> Error {
+pub(super) fn table_not_empty(relation: &str, site: &SiteName) -> Error {
     Error::new(ErrorKind::DuplicateTable, format!("table {relation} at site \"{}\" already contains rows", site.0))
         .hint("If several Atoll databases share this site, give each a different value for the site option \"schema\".")
 }
 
 /// Returns the error for a relation of a kind that cannot be adopted.
-pub(super) fn not_adoptable(relation: &str, site: &SiteName, why: &str) -> Error {
-    Error::new(ErrorKind::WrongObjectType, format!("{relation} at site \"{}\" cannot be adopted", site.0)).detail(why)
+pub(super) fn not_adoptable(relation: &str, site: &SiteName, reason: &str) -> Error {
+    Error::new(ErrorKind::WrongObjectType, format!("{relation} at site \"{}\" cannot be adopted", site.0))
+        .detail(reason)
 }
 
 /// Returns the table comment that names the replica's fragment and table.
 pub(super) fn comment(table: &Table, fragment: FragmentId) -> String {
-    let fragment =
-        table.fragments.iter().chain(table.heirs()).find(|f| f.id == fragment).map_or("", |f| f.name.as_str());
+    let fragment = table
+        .fragments
+        .iter()
+        .chain(table.target_fragments())
+        .find(|f| f.id == fragment)
+        .map_or("", |f| f.name.as_str());
     format!("Atoll: fragment {fragment} of table {}", table.name)
 }

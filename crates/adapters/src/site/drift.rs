@@ -3,13 +3,13 @@
 //! Invariant: a replica is readable unless a defined column is missing or has another type, or a key column is compared
 //! differently.
 
+use super::index_columns;
 use super::name::SiteName;
-use super::orders;
 use atoll_model::{Column, Error, ErrorKind, Result, Table};
 use atoll_ports::site::Drift;
 
 /// Returns the error for a table that cannot be adopted, with the first difference as its detail.
-pub(super) fn refused(relation: &str, site: &SiteName, table: &Table, first: Drift) -> Error {
+pub(super) fn adoption_error(relation: &str, site: &SiteName, table: &Table, first: Drift) -> Error {
     Error::new(
         ErrorKind::DatatypeMismatch,
         format!("{relation} at site \"{}\" does not match the definition of table \"{}\"", site.0, table.name),
@@ -19,42 +19,42 @@ pub(super) fn refused(relation: &str, site: &SiteName, table: &Table, first: Dri
 }
 
 /// Reports a missing table.
-pub(super) fn of_table(relation: &str) -> Drift {
+pub(super) fn missing_table(relation: &str) -> Drift {
     Drift { object: relation.to_owned(), detail: "There is no such table.".into(), readable: false }
 }
 
 /// Reports a missing column.
-pub(super) fn of_missing_column(name: &str) -> Drift {
+pub(super) fn missing_column(name: &str) -> Drift {
     Drift { object: name.to_owned(), detail: format!("It has no column \"{name}\"."), readable: false }
 }
 
 /// Reports a column that is not in the definition.
-pub(super) fn of_other_column(name: &str) -> Drift {
+pub(super) fn extra_column(name: &str) -> Drift {
     Drift { object: name.to_owned(), detail: format!("It has an extra column \"{name}\"."), readable: true }
 }
 
 /// Reports a column of the wrong type.
-pub(super) fn of_type(column: &Column, shown: &str) -> Drift {
+pub(super) fn type_mismatch(column: &Column, shown: &str) -> Drift {
     let Column { name, ty, .. } = column;
     let detail = format!("Its column \"{name}\" is of type {shown} instead of {ty}.");
     Drift { object: name.clone(), detail, readable: false }
 }
 
 /// Reports any other difference in a column. The replica remains readable.
-pub(super) fn of_column(name: &str, what: &str) -> Drift {
-    Drift { object: name.to_owned(), detail: format!("Its column \"{name}\" {what}"), readable: true }
+pub(super) fn column_mismatch(name: &str, problem: &str) -> Drift {
+    Drift { object: name.to_owned(), detail: format!("Its column \"{name}\" {problem}"), readable: true }
 }
 
 /// Reports a column that the site compares differently from Atoll. A key column makes the replica unreadable, because
 /// key ranges would select different rows.
-pub(super) fn of_comparison(is_key: bool, name: &str, what: &str) -> Drift {
-    Drift { readable: !is_key, ..of_column(name, what) }
+pub(super) fn comparison_mismatch(is_key: bool, name: &str, problem: &str) -> Drift {
+    Drift { readable: !is_key, ..column_mismatch(name, problem) }
 }
 
 /// Reports the unique indexes that are missing at the site, and also the non-unique ones if `all` is true.
 ///
 /// `found` lists the site's indexes, each as a uniqueness flag and the site's names for its columns.
-pub(super) fn of_indexes(
+pub(super) fn missing_indexes(
     table: &Table,
     all: bool,
     found: &[(bool, Vec<String>)],
@@ -64,14 +64,16 @@ pub(super) fn of_indexes(
     let names = |order: &[usize], name: &dyn Fn(&Column) -> String| -> Vec<String> {
         order.iter().map(|at| name(&table.columns[*at])).collect()
     };
-    let mut demand = |is_unique: bool, order: Vec<usize>| {
-        let there = names(&order, &site_name);
-        let is_there = found.iter().any(|(unique, columns)| match is_unique {
+    let mut require_index = |is_unique: bool, order: Vec<usize>| {
+        let site_columns = names(&order, &site_name);
+        let exists = found.iter().any(|(unique, columns)| match is_unique {
             // Column order does not matter for uniqueness.
-            true => *unique && columns.len() == there.len() && there.iter().all(|name| columns.contains(name)),
-            false => *columns == there,
+            true => {
+                *unique && columns.len() == site_columns.len() && site_columns.iter().all(|name| columns.contains(name))
+            }
+            false => *columns == site_columns,
         });
-        if !is_there {
+        if !exists {
             let columns = names(&order, &|column: &Column| column.name.clone()).join(", ");
             let kind = if is_unique { "unique index" } else { "index" };
             let detail = format!("It has no {kind} on ({columns}).");
@@ -80,11 +82,11 @@ pub(super) fn of_indexes(
     };
     // A hidden key also needs a unique index.
     let key = table.has_hidden_key().then(|| table.key_positions());
-    for order in orders::unique(table)?.into_iter().map(|(_, order)| order).chain(key) {
-        demand(true, order);
+    for order in index_columns::unique(table)?.into_iter().map(|(_, order)| order).chain(key) {
+        require_index(true, order);
     }
     for index in table.indexes.iter().filter(|index| all && !index.unique) {
-        demand(false, orders::positions(table, Some(index.id))?);
+        require_index(false, index_columns::positions(table, Some(index.id))?);
     }
     Ok(missing)
 }

@@ -4,7 +4,7 @@
 //! Invariant: a site's key space is named after the site's id, which is never reused. Renaming a site has no effect
 //! here.
 //!
-//! Every operation carries the epoch of the coordinator for which the site was opened ([`EmbeddedEngine::site_in`]).
+//! Every operation carries the epoch of the coordinator for which the site was opened ([`EmbeddedEngine::site_for_epoch`]).
 //! The store rejects outdated epochs.
 
 mod groups;
@@ -17,11 +17,11 @@ use atoll_model::{
 use atoll_ports::group::RESTORE_COUNT;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, Finished, FragmentStatistics, Isolation, LockMode, LockWait, LockedRow, Meta, ParticipantId,
-    PreparedBranch, PreparedName, Replica, RowChange, ScanRequest, Site,
+    Branch, BranchOptions, FinishOutcome, FragmentStatistics, Isolation, LockMode, LockWait, LockedRow, Meta,
+    ParticipantId, PreparedBranch, PreparedName, Replica, RowChange, ScanRequest, Site,
 };
 use atoll_storage::kv;
-use atoll_storage::rows::{At, Change, ColumnCache, Locked, ScanPlan, TableCodec};
+use atoll_storage::rows::{Change, ColumnCache, Locked, ScanPlan, TableCodec, WriteContext};
 use atoll_storage::{Space, Store, Txn, TxnOptions};
 use futures::StreamExt as _;
 use futures::stream;
@@ -83,7 +83,7 @@ impl EmbeddedEngine {
     /// # Errors
     /// Any I/O error from the store.
     pub fn site(self: &Arc<Self>, id: SiteId) -> Result<Arc<dyn Site>> {
-        self.site_in(id, 0)
+        self.site_for_epoch(id, 0)
     }
 
     /// Like [`EmbeddedEngine::site`], but for the coordinator of an admitted epoch.
@@ -93,7 +93,7 @@ impl EmbeddedEngine {
     ///
     /// # Errors
     /// Any I/O error from the store.
-    pub fn site_in(self: &Arc<Self>, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>> {
+    pub fn site_for_epoch(self: &Arc<Self>, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>> {
         self.space(id)?;
         Ok(Arc::new(EmbeddedSite { engine: self.clone(), id, epoch }))
     }
@@ -219,7 +219,7 @@ impl Site for EmbeddedSite {
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
         let space = self.engine.space(self.id)?;
         self.engine.store.purge(&space, &fragment.0.to_be_bytes(), self.epoch).await?;
-        self.engine.store.forget_size(&space, fragment.0);
+        self.engine.store.reset_size(&space, fragment.0);
         Ok(())
     }
 
@@ -235,9 +235,9 @@ impl Site for EmbeddedSite {
             .collect()
     }
 
-    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<Finished> {
+    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
         let found = self.engine.store.finish(name.as_str(), commit, self.epoch).await?;
-        Ok(if found { Finished::Now } else { Finished::Missing })
+        Ok(if found { FinishOutcome::Now } else { FinishOutcome::Missing })
     }
 }
 
@@ -253,20 +253,24 @@ struct EmbeddedBranch {
 }
 
 impl EmbeddedBranch {
-    fn at(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
+    fn space_and_codec(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
         Ok((self.engine.space(replica.site)?, self.engine.codec(&replica.table)?))
     }
 
     /// Like `at`, but also checks that the replica is not stale in the transaction's snapshot.
     fn readable(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
-        self.engine.suspect_copy(replica)?.map_or(Ok(()), |copy| copy.check_snapshot_trusted(&self.txn))?;
-        self.at(replica)
+        self.engine
+            .possibly_stale_replica(replica)?
+            .map_or(Ok(()), |replica_store| replica_store.check_snapshot_trusted(&self.txn))?;
+        self.space_and_codec(replica)
     }
 
     /// Like `at`, but also checks that the replica is not stale now, as locking the latest rows requires.
     fn lockable(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
-        self.engine.suspect_copy(replica)?.map_or(Ok(()), |copy| copy.check_trusted(&self.txn))?;
-        self.at(replica)
+        self.engine
+            .possibly_stale_replica(replica)?
+            .map_or(Ok(()), |replica_store| replica_store.check_trusted(&self.txn))?;
+        self.space_and_codec(replica)
     }
 
     async fn write(&self, at: &Replica, changes: Vec<RowChange>, request: Option<&str>) -> Result<()> {
@@ -279,16 +283,16 @@ impl EmbeddedBranch {
             })
             .collect();
         let outcome = if at.table.leaderless().is_some() {
-            self.engine.copy(at)?.write(&self.txn, self.wait, changes, request).await
+            self.engine.leaderless_replica(at)?.write(&self.txn, self.wait, changes, request).await
         } else {
-            let (space, codec) = self.at(at)?;
-            codec.apply(self.with(&space, at, self.wait), &changes).await
+            let (space, codec) = self.space_and_codec(at)?;
+            codec.apply(self.fragment_context(&space, at, self.wait), &changes).await
         };
-        self.noting_failure(outcome)
+        self.record_failure(outcome)
     }
 
     /// Marks the branch as failed if `outcome` is an error. Only a rollback clears the mark.
-    fn noting_failure(&self, outcome: Result<()>) -> Result<()> {
+    fn record_failure(&self, outcome: Result<()>) -> Result<()> {
         if outcome.is_err() {
             self.failed.store(true, Ordering::Relaxed);
         }
@@ -296,7 +300,7 @@ impl EmbeddedBranch {
     }
 
     /// Rolls the transaction back and returns an error if the branch has failed.
-    fn check(&self) -> Result<()> {
+    fn rollback_if_failed(&self) -> Result<()> {
         let failed =
             || Error::new(ErrorKind::InFailedTransaction, "transaction was rolled back because of an earlier error");
         let failure = self.meta_failure.lock().take().or_else(|| self.failed.load(Ordering::Relaxed).then(failed));
@@ -306,8 +310,13 @@ impl EmbeddedBranch {
         })
     }
 
-    fn with<'a>(&'a self, space: &'a Arc<Space>, replica: &Replica, wait: kv::LockWait) -> At<'a> {
-        At { txn: &self.txn, space, fragment: replica.fragment.0, wait }
+    fn fragment_context<'a>(
+        &'a self,
+        space: &'a Arc<Space>,
+        replica: &Replica,
+        wait: kv::LockWait,
+    ) -> WriteContext<'a> {
+        WriteContext { txn: &self.txn, space, fragment: replica.fragment.0, wait }
     }
 }
 
@@ -365,10 +374,10 @@ impl Branch for EmbeddedBranch {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
         let (space, codec) = self.lockable(at)?;
-        let patience = if wait == LockWait::Wait { self.wait } else { kv::LockWait::Never };
-        let found = codec.lock_rows(self.with(&space, at, patience), keys, mode(strength)).await?;
+        let lock_wait = if wait == LockWait::Wait { self.wait } else { kv::LockWait::Never };
+        let found = codec.lock_rows(self.fragment_context(&space, at, lock_wait), keys, mode(strength)).await?;
         if wait == LockWait::NoWait && found.iter().any(|row| !row.locked) {
-            return Err(codec.not_available());
+            return Err(codec.lock_not_available());
         }
         Ok(found.into_iter().map(|Locked { locked, row, changed }| LockedRow { locked, row, changed }).collect())
     }
@@ -382,7 +391,7 @@ impl Branch for EmbeddedBranch {
     ) -> Result<Option<Row>> {
         let (space, codec) = self.lockable(at)?;
         let index = index.map_or(0, |IndexId(id)| id);
-        codec.find_unique(self.with(&space, at, self.wait), index, values, mode(strength)).await
+        codec.find_unique(self.fragment_context(&space, at, self.wait), index, values, mode(strength)).await
     }
 
     async fn apply(&self, at: &Replica, changes: Vec<RowChange>) -> Result<()> {
@@ -394,16 +403,17 @@ impl Branch for EmbeddedBranch {
     }
 
     async fn build_index(&self, at: &Replica, index: IndexId) -> Result<()> {
-        let (space, codec) = self.at(at)?;
-        self.noting_failure(codec.build_index(self.with(&space, at, self.wait), index.0))
+        let (space, codec) = self.space_and_codec(at)?;
+        self.record_failure(codec.build_index(self.fragment_context(&space, at, self.wait), index.0))
     }
 
     async fn define(&self, at: &Replica, before: Option<&Table>) -> Result<()> {
         if let Some(before) = before.filter(|_| at.table.leaderless().is_some()) {
-            return self.noting_failure(self.engine.copy(at)?.redefine(&self.txn, self.wait, before).await);
+            return self
+                .record_failure(self.engine.leaderless_replica(at)?.redefine(&self.txn, self.wait, before).await);
         }
-        if let Some(copy) = self.engine.suspect_copy(at)? {
-            return self.noting_failure(copy.create(&self.txn, self.wait).await);
+        if let Some(replica_store) = self.engine.possibly_stale_replica(at)? {
+            return self.record_failure(replica_store.create(&self.txn, self.wait).await);
         }
         // Nothing to do: each stored row records its own columns, and a fragment's key space need not be created.
         Ok(())
@@ -447,12 +457,12 @@ impl Branch for EmbeddedBranch {
     }
 
     async fn commit(&self) -> Result<Timestamp> {
-        self.check()?;
+        self.rollback_if_failed()?;
         self.txn.commit().await.map(Timestamp)
     }
 
     async fn prepare(&self, name: &PreparedName) -> Result<()> {
-        self.check()?;
+        self.rollback_if_failed()?;
         self.txn.prepare(name.as_str()).await
     }
 

@@ -32,7 +32,7 @@ impl Limits {
     ///
     /// # Errors
     /// `InvalidParameterValue`, naming the invalid option.
-    pub(super) fn of(options: &BTreeMap<String, String>, connect_timeout: Option<Duration>) -> Result<Self> {
+    pub(super) fn from_options(options: &BTreeMap<String, String>, connect_timeout: Option<Duration>) -> Result<Self> {
         let time = |name: &str, default: Duration| options.get(name).map_or(Ok(default), |text| duration(name, text));
         Ok(Limits {
             pool_size: pool_size(options.get("pool_size"))?,
@@ -46,7 +46,7 @@ impl Limits {
 
     /// Returns the pool's size and timeout as a [`Capacity`].
     pub(super) fn capacity(&self) -> Capacity {
-        Capacity { branches: self.pool_size, patience: self.pool_timeout }
+        Capacity { branches: self.pool_size, wait_timeout: self.pool_timeout }
     }
 }
 

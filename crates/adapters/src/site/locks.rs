@@ -1,7 +1,7 @@
 //! Engine-independent locking code for external databases: value lock accounting and lock errors.
 //!
 //! Invariant: a transaction that locks values of an index that spans fragments also holds the index lock in shared
-//! mode. Beyond [`MAX_CLAIMS`] values, it holds the index lock exclusively.
+//! mode. Beyond [`MAX_VALUE_LOCKS`] values, it holds the index lock exclusively.
 
 use atoll_model::{Error, ErrorKind, Result, Row, Table, Value};
 use atoll_ports::site::{LockMode, LockWait};
@@ -11,64 +11,64 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The maximum number of value locks in one transaction. PostgreSQL's lock table has room for a few dozen locks per
 /// connection.
-const MAX_CLAIMS: usize = 256;
+const MAX_VALUE_LOCKS: usize = 256;
 
 /// Tracks the value locks and index locks of a transaction.
 #[derive(Default)]
-pub(super) struct Claims {
+pub(super) struct ValueLocks {
     values: AtomicUsize,
-    orders: Mutex<Orders>,
+    index_locks: Mutex<IndexLocks>,
 }
 
 /// The indexes that a transaction has locked, by lock mode.
 #[derive(Default)]
-struct Orders {
+struct IndexLocks {
     shared: HashSet<u64>,
-    whole: HashSet<u64>,
+    exclusive: HashSet<u64>,
 }
 
-impl Claims {
+impl ValueLocks {
     /// Adds `more` value locks to the count. Returns true if the total exceeds the limit.
-    pub(super) fn count(&self, more: usize) -> bool {
-        self.values.fetch_add(more, Ordering::Relaxed) + more > MAX_CLAIMS
+    pub(super) fn add_and_check_limit(&self, more: usize) -> bool {
+        self.values.fetch_add(more, Ordering::Relaxed) + more > MAX_VALUE_LOCKS
     }
 
     /// Returns true if `more` value locks would exceed the limit. They are counted only in that case.
-    pub(super) fn would_be_many(&self, more: usize) -> bool {
-        self.values.load(Ordering::Relaxed) + more > MAX_CLAIMS && self.count(more)
+    pub(super) fn exceeds_limit_with(&self, more: usize) -> bool {
+        self.values.load(Ordering::Relaxed) + more > MAX_VALUE_LOCKS && self.add_and_check_limit(more)
     }
 
     /// Calls `lock` to lock an index, unless a sufficient lock is already held. The lock is exclusive if `many` is
     /// true, and shared otherwise.
     ///
     /// Returns true if the index is locked exclusively, in which case no value locks are needed.
-    pub(super) async fn hold_order<F: Future<Output = Result<()>>>(
+    pub(super) async fn lock_index<F: Future<Output = Result<()>>>(
         &self,
         order: u64,
         many: bool,
         lock: impl FnOnce(LockMode) -> F,
     ) -> Result<bool> {
         let is_held = {
-            let orders = self.orders.lock();
-            orders.whole.contains(&order) || (!many && orders.shared.contains(&order))
+            let index_locks = self.index_locks.lock();
+            index_locks.exclusive.contains(&order) || (!many && index_locks.shared.contains(&order))
         };
         if !is_held {
             lock(if many { LockMode::Exclusive } else { LockMode::Shared }).await?;
-            let Orders { shared, whole } = &mut *self.orders.lock();
-            if many { whole } else { shared }.insert(order);
+            let IndexLocks { shared, exclusive } = &mut *self.index_locks.lock();
+            if many { exclusive } else { shared }.insert(order);
         }
-        Ok(self.orders.lock().whole.contains(&order))
+        Ok(self.index_locks.lock().exclusive.contains(&order))
     }
 
     /// Clears the record of index locks after a rollback to a savepoint, because the server may have released any of
     /// them.
-    pub(super) fn forget(&self) {
-        *self.orders.lock() = Orders::default();
+    pub(super) fn clear_index_locks(&self) {
+        *self.index_locks.lock() = IndexLocks::default();
     }
 }
 
 /// Returns each row's values for the columns of an index. Skips rows with a NULL, which cannot conflict.
-pub(super) fn brought(rows: &[&Row], order: &[usize]) -> impl Iterator<Item = Vec<Value>> {
+pub(super) fn non_null_index_values(rows: &[&Row], order: &[usize]) -> impl Iterator<Item = Vec<Value>> {
     let values = rows.iter().map(|row| order.iter().map(|at| row[*at].clone()).collect::<Vec<_>>());
     values.filter(|values| !values.iter().any(Value::is_null))
 }

@@ -7,46 +7,46 @@ use super::name::SiteName;
 use atoll_model::{Error, ErrorKind, Result};
 
 /// An unmet requirement and its fix.
-pub(super) struct Flaw {
+pub(super) struct UnmetRequirement {
     /// A clause that describes the problem with the server or table.
-    what: String,
+    description: String,
     statements: Option<String>,
     /// A line for the server's configuration, without which the problem would return after a restart.
     setting: Option<String>,
 }
 
-impl Flaw {
-    pub(super) fn new(what: impl Into<String>) -> Self {
-        Flaw { what: what.into(), statements: None, setting: None }
+impl UnmetRequirement {
+    pub(super) fn new(description: impl Into<String>) -> Self {
+        UnmetRequirement { description: description.into(), statements: None, setting: None }
     }
 
     /// Sets the SQL statements that fix the problem.
-    pub(super) fn run(self, statements: impl Into<String>) -> Self {
-        Flaw { statements: Some(statements.into()), ..self }
+    pub(super) fn with_fix(self, statements: impl Into<String>) -> Self {
+        UnmetRequirement { statements: Some(statements.into()), ..self }
     }
 
     /// Sets the configuration setting that the server must start with.
-    pub(super) fn configure(self, name: &str, value: &str) -> Self {
-        Flaw { setting: Some(format!("{name} = {value}")), ..self }
+    pub(super) fn with_setting(self, name: &str, value: &str) -> Self {
+        UnmetRequirement { setting: Some(format!("{name} = {value}")), ..self }
     }
 }
 
 /// Returns an error if the server has any unmet requirements.
-pub(super) fn judge_server(site: &SiteName, flaws: &[Flaw]) -> Result<()> {
-    judge(&format!("site \"{}\" cannot be a member of a replica group", site.0), flaws)
+pub(super) fn check_server_requirements(site: &SiteName, unmet: &[UnmetRequirement]) -> Result<()> {
+    check_requirements(&format!("site \"{}\" cannot be a member of a replica group", site.0), unmet)
 }
 
 /// Returns an error if the table has any unmet requirements.
-pub(super) fn judge_table(site: &SiteName, relation: &str, flaws: &[Flaw]) -> Result<()> {
-    judge(&format!("{relation} at site \"{}\" cannot be a replica in a replica group", site.0), flaws)
+pub(super) fn check_table_requirements(site: &SiteName, relation: &str, unmet: &[UnmetRequirement]) -> Result<()> {
+    check_requirements(&format!("{relation} at site \"{}\" cannot be a replica in a replica group", site.0), unmet)
 }
 
-fn judge(refusal: &str, flaws: &[Flaw]) -> Result<()> {
-    if flaws.is_empty() {
+fn check_requirements(summary: &str, unmet: &[UnmetRequirement]) -> Result<()> {
+    if unmet.is_empty() {
         return Ok(());
     }
-    let all = |part: fn(&Flaw) -> Option<&str>, between: &str| {
-        flaws.iter().filter_map(part).collect::<Vec<_>>().join(between)
+    let all = |part: fn(&UnmetRequirement) -> Option<&str>, between: &str| {
+        unmet.iter().filter_map(part).collect::<Vec<_>>().join(between)
     };
     let (statements, settings) = (all(|f| f.statements.as_deref(), "; "), all(|f| f.setting.as_deref(), ", "));
     let mut hint = vec![];
@@ -56,6 +56,6 @@ fn judge(refusal: &str, flaws: &[Flaw]) -> Result<()> {
     if !settings.is_empty() {
         hint.push(format!("Configure the server to start with {settings}."));
     }
-    let message = format!("{refusal}: {}", all(|f| Some(&f.what), "; "));
+    let message = format!("{summary}: {}", all(|f| Some(&f.description), "; "));
     Err(Error::new(ErrorKind::NotInPrerequisiteState, message).hint(hint.join("\n")))
 }

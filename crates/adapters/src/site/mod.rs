@@ -27,12 +27,12 @@ mod columns;
 mod definitions;
 mod drift;
 pub mod embedded;
+mod index_columns;
 mod limits;
 mod locks;
 mod member;
 pub mod mysql;
 mod name;
-mod orders;
 mod owner;
 mod pool;
 pub mod postgres;
@@ -55,7 +55,7 @@ pub fn open(engine: &Arc<embedded::EmbeddedEngine>, site: &Definition) -> Result
     match site.engine {
         SiteEngine::Embedded => engine.site(site.id),
         SiteEngine::Postgres | SiteEngine::Mysql => open_database(site, None),
-        SiteEngine::Quorum | SiteEngine::S3 | SiteEngine::Kafka | SiteEngine::Redis => Err(no_store()),
+        SiteEngine::Quorum | SiteEngine::S3 | SiteEngine::Kafka | SiteEngine::Redis => Err(not_a_storage_site()),
     }
 }
 
@@ -65,7 +65,7 @@ pub fn open(engine: &Arc<embedded::EmbeddedEngine>, site: &Definition) -> Result
 ///
 /// # Errors
 /// `InvalidParameterValue` if a TLS option or file is invalid.
-pub fn examine(site: &Definition) -> Result<()> {
+pub fn check_tls_files(site: &Definition) -> Result<()> {
     let Some(url) = site.options.get("url") else { return Ok(()) };
     let encryption = tls::Options::take(url).and_then(|(options, _)| options.client_config());
     encryption.map(|_| ()).map_err(|why| limits::invalid(format!("site option \"url\": {why}")))
@@ -82,12 +82,12 @@ pub fn open_database(site: &Definition, owner: Option<Owner>) -> Result<Arc<dyn 
         SiteEngine::Postgres => Ok(postgres::PostgresSite::open(site, participant, owner)?),
         SiteEngine::Mysql => Ok(mysql::MysqlSite::open(site, participant, owner)?),
         SiteEngine::Embedded => Err(Error::internal("cannot open an embedded site as an external database")),
-        SiteEngine::Quorum | SiteEngine::S3 | SiteEngine::Kafka | SiteEngine::Redis => Err(no_store()),
+        SiteEngine::Quorum | SiteEngine::S3 | SiteEngine::Kafka | SiteEngine::Redis => Err(not_a_storage_site()),
     }
 }
 
 /// Returns the error for a site that does not store tables itself. Services have no tables, and replica groups are
 /// opened by the node.
-fn no_store() -> Error {
+fn not_a_storage_site() -> Error {
     Error::internal("cannot open a service or replica group as a storage site")
 }

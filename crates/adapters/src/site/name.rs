@@ -8,7 +8,7 @@ pub(super) struct SiteName(pub(super) String);
 
 impl SiteName {
     /// Returns the error for a site that cannot be reached.
-    pub(super) fn unavailable(&self, why: impl std::fmt::Display) -> Error {
-        Error::new(ErrorKind::SiteUnavailable, format!("site \"{}\" is unavailable: {why}", self.0))
+    pub(super) fn unavailable(&self, reason: impl std::fmt::Display) -> Error {
+        Error::new(ErrorKind::SiteUnavailable, format!("site \"{}\" is unavailable: {reason}", self.0))
     }
 }

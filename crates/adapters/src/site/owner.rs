@@ -1,7 +1,7 @@
 //! Ownership markers on the connections that cluster nodes open to external databases.
 //!
 //! A node incarnation that has been fenced may not have noticed yet, and could still commit its open transactions at a
-//! single database. Its connections are therefore terminated ([`atoll_ports::site::Site::refuse`]). Each connection
+//! single database. Its connections are therefore terminated ([`atoll_ports::site::Site::fence_incarnations`]). Each connection
 //! identifies its owner: by `application_name` on PostgreSQL, and by a named lock on MySQL.
 //!
 //! Invariant: a connection is marked before it is used for anything else.
@@ -13,27 +13,27 @@ use atoll_model::ClusterId;
 pub struct Owner {
     /// A prefix of the cluster id, long enough to distinguish clusters that share a database.
     cluster: String,
-    run: u32,
+    incarnation: u32,
 }
 
 impl Owner {
     /// Creates the owner for a node incarnation.
-    pub fn new(cluster: ClusterId, run: u32) -> Owner {
-        Owner { cluster: cluster.to_string().chars().take(8).collect(), run }
+    pub fn new(cluster: ClusterId, incarnation: u32) -> Owner {
+        Owner { cluster: cluster.to_string().chars().take(8).collect(), incarnation }
     }
 
     /// Returns the marker prefix that all connections of the cluster share.
-    pub(super) fn of_all(&self) -> String {
+    pub(super) fn cluster_prefix(&self) -> String {
         format!("atoll {}/", self.cluster)
     }
 
     /// Returns the marker of the given incarnation.
-    pub(super) fn of(&self, run: u32) -> String {
-        format!("atoll {}/{run}", self.cluster)
+    pub(super) fn marker_of(&self, incarnation: u32) -> String {
+        format!("atoll {}/{incarnation}", self.cluster)
     }
 
     /// Returns the marker of this incarnation.
-    pub(super) fn own(&self) -> String {
-        self.of(self.run)
+    pub(super) fn own_marker(&self) -> String {
+        self.marker_of(self.incarnation)
     }
 }

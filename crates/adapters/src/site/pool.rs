@@ -7,7 +7,7 @@
 
 use super::limits::Limits;
 use super::name::SiteName;
-use crate::nearby::event_loop;
+use crate::per_event_loop::event_loop;
 use atoll_model::{Error, ErrorKind, Result};
 use deadpool::Runtime;
 use deadpool::managed::{self, Metrics, PoolError, QueueMode, RecycleError, RecycleResult, TimeoutType, Timeouts};
@@ -36,38 +36,38 @@ pub(super) trait Connector: Send + Sync + 'static {
     fn is_closed(&self, connection: &Self::Connection) -> bool;
 
     /// Returns true if a connection that has been idle still works.
-    fn try_out(&self, connection: &mut Self::Connection) -> impl Future<Output = bool> + Send;
+    fn check_health(&self, connection: &mut Self::Connection) -> impl Future<Output = bool> + Send;
 }
 
 /// A pooled connection and the event loop that performs its I/O.
-pub(super) struct Made<T> {
+pub(super) struct PooledConnection<T> {
     connection: T,
-    at: Option<ThreadId>,
+    home_loop: Option<ThreadId>,
     /// The event loop with the majority of recent uses, if there is one. Together with `lead`, this implements the
     /// Boyer-Moore majority vote.
-    mostly: Option<ThreadId>,
+    majority_loop: Option<ThreadId>,
     lead: u32,
 }
 
-impl<T> Made<T> {
+impl<T> PooledConnection<T> {
     /// Records a use on the given event loop.
-    fn used(&mut self, here: Option<ThreadId>) {
-        if here == self.mostly {
-            self.lead = (self.lead + 1).min(LEAD);
+    fn record_use(&mut self, current_loop: Option<ThreadId>) {
+        if current_loop == self.majority_loop {
+            self.lead = (self.lead + 1).min(MIGRATION_THRESHOLD);
         } else if self.lead == 0 {
-            (self.mostly, self.lead) = (here, 1);
+            (self.majority_loop, self.lead) = (current_loop, 1);
         } else {
             self.lead -= 1;
         }
     }
 
     /// Returns true if the connection should be replaced by one on the given event loop.
-    fn belongs(&self, here: Option<ThreadId>) -> bool {
-        self.at != here && self.mostly == here && self.lead == LEAD
+    fn should_migrate_to(&self, current_loop: Option<ThreadId>) -> bool {
+        self.home_loop != current_loop && self.majority_loop == current_loop && self.lead == MIGRATION_THRESHOLD
     }
 }
 
-impl<T> Deref for Made<T> {
+impl<T> Deref for PooledConnection<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -75,28 +75,28 @@ impl<T> Deref for Made<T> {
     }
 }
 
-impl<T> DerefMut for Made<T> {
+impl<T> DerefMut for PooledConnection<T> {
     fn deref_mut(&mut self) -> &mut T {
         &mut self.connection
     }
 }
 
 /// The maximum number of other event loops' connections to skip while searching for a local one.
-const ASIDE: usize = 4;
+const MAX_SKIPPED: usize = 4;
 
 /// The lead in uses at which a connection is replaced by one on the event loop that uses it. Reconnecting costs less
 /// than repeatedly waking another thread.
-const LEAD: u32 = 64;
+const MIGRATION_THRESHOLD: u32 = 64;
 
-/// The initial delay between attempts to reach a site that is down. It doubles up to [`LAST_RETRY`].
-const FIRST_RETRY: Duration = Duration::from_millis(100);
-const LAST_RETRY: Duration = Duration::from_secs(2);
+/// The initial delay between attempts to reach a site that is down. It doubles up to [`MAX_RETRY_DELAY`].
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The timeout of requests other than clients' statements.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout of a connection's health check.
-const TRIAL: Duration = Duration::from_secs(2);
+const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The connection pool of a site.
 pub(super) struct Pool<C: Connector> {
@@ -107,7 +107,7 @@ pub(super) struct Pool<C: Connector> {
     /// The connection error, while the site is down.
     down: Mutex<Option<Error>>,
     /// The time of the last successful liveness probe. Locked during a probe.
-    there: tokio::sync::Mutex<Option<Instant>>,
+    last_probe: tokio::sync::Mutex<Option<Instant>>,
     this: Weak<Pool<C>>,
 }
 
@@ -123,12 +123,20 @@ impl<C: Connector> Pool<C> {
                 .queue_mode(QueueMode::Lifo)
                 .wait_timeout(Some(limits.pool_timeout))
                 .create_timeout(Some(limits.connect_timeout))
-                .recycle_timeout(Some(TRIAL))
+                .recycle_timeout(Some(HEALTH_CHECK_TIMEOUT))
                 .runtime(Runtime::Tokio1)
                 .build()
                 .expect("the runtime that pool timeouts require is set");
-        let (down, there) = (Mutex::default(), tokio::sync::Mutex::default());
-        Arc::new_cyclic(|this| Pool { inner, connector, limits, site, down, there, this: this.clone() })
+        let (down, probe_state) = (Mutex::default(), tokio::sync::Mutex::default());
+        Arc::new_cyclic(|this| Pool {
+            inner,
+            connector,
+            limits,
+            site,
+            down,
+            last_probe: probe_state,
+            this: this.clone(),
+        })
     }
 
     /// Returns the site's name.
@@ -143,24 +151,24 @@ impl<C: Connector> Pool<C> {
     /// `SiteUnavailable` if the site is down. `TooManyConnections` if no connection became free in time or the server
     /// has reached its limit.
     pub(super) async fn get(&self) -> Result<Lease<C>> {
-        let here = event_loop();
-        let mut lease = self.near(here).await?;
-        lease.used(here);
+        let current_loop = event_loop();
+        let mut lease = self.get_local(current_loop).await?;
+        lease.record_use(current_loop);
         Ok(lease)
     }
 
-    async fn near(&self, here: Option<ThreadId>) -> Result<Lease<C>> {
-        let first = self.any().await?;
-        if first.at == here {
+    async fn get_local(&self, current_loop: Option<ThreadId>) -> Result<Lease<C>> {
+        let first = self.get_any().await?;
+        if first.home_loop == current_loop {
             return Ok(first);
         }
         let mut others = vec![first];
         // Consider only idle connections; do not open new ones for this.
-        while others.len() < ASIDE
+        while others.len() < MAX_SKIPPED
             && self.inner.status().available > 0
-            && let Some(next) = self.spare().await
+            && let Some(next) = self.try_get().await
         {
-            if next.at == here {
+            if next.home_loop == current_loop {
                 return Ok(next);
             }
             others.push(next);
@@ -168,9 +176,9 @@ impl<C: Connector> Pool<C> {
         Ok(others.swap_remove(0))
     }
 
-    async fn any(&self) -> Result<Lease<C>> {
-        if let Some(known) = self.down.lock().clone() {
-            return Err(known);
+    async fn get_any(&self) -> Result<Lease<C>> {
+        if let Some(error) = self.down.lock().clone() {
+            return Err(error);
         }
         let site = &self.site;
         match self.inner.get().await {
@@ -182,7 +190,7 @@ impl<C: Connector> Pool<C> {
             .hint("Increase the site's pool_size, or end idle transactions.")),
             Err(PoolError::Backend(error)) if error.kind() == ErrorKind::TooManyConnections => Err(error),
             Err(PoolError::Backend(error)) => Err(self.trip(error)),
-            Err(PoolError::Timeout(_)) => Err(self.trip(self.silent(self.limits.connect_timeout))),
+            Err(PoolError::Timeout(_)) => Err(self.trip(self.timeout_error(self.limits.connect_timeout))),
             Err(other) => Err(Error::internal(format!("could not get a connection to site \"{}\": {other}", site.0))),
         }
     }
@@ -207,57 +215,57 @@ impl<C: Connector> Pool<C> {
     ///
     /// # Errors
     /// `SiteUnavailable` after [`CONTROL_TIMEOUT`], or the request's own error.
-    pub(super) async fn in_time<T>(&self, answer: impl Future<Output = Result<T>>) -> Result<T> {
-        let waited = tokio::time::timeout(CONTROL_TIMEOUT, answer).await;
-        waited.unwrap_or_else(|_| Err(self.trip(self.silent(CONTROL_TIMEOUT))))
+    pub(super) async fn with_control_timeout<T>(&self, response: impl Future<Output = Result<T>>) -> Result<T> {
+        let waited = tokio::time::timeout(CONTROL_TIMEOUT, response).await;
+        waited.unwrap_or_else(|_| Err(self.trip(self.timeout_error(CONTROL_TIMEOUT))))
     }
 
     /// Waits for a statement without a timeout, and periodically probes whether the site is alive.
     ///
     /// # Errors
     /// `SiteUnavailable` if a probe fails. The outcome of the statement is then unknown.
-    pub(super) async fn attended<T>(&self, answer: impl Future<Output = T>) -> Result<T> {
-        let mut answer = pin!(answer);
+    pub(super) async fn with_liveness_probe<T>(&self, response: impl Future<Output = T>) -> Result<T> {
+        let mut response = pin!(response);
         loop {
             let found = async {
                 tokio::time::sleep(self.limits.busy_check).await;
                 // Boxed, like the calls below, so that this large and rarely used future does not enlarge every
                 // statement's future.
-                Box::pin(self.is_there()).await
+                Box::pin(self.probe()).await
             };
             tokio::select! {
                 biased;
-                answer = &mut answer => return Ok(answer),
-                there = found => there?,
+                response = &mut response => return Ok(response),
+                probe_state = found => probe_state?,
             }
         }
     }
 
     /// Checks that the site accepts a new connection. Concurrent callers share one probe.
-    async fn is_there(&self) -> Result<()> {
-        let mut there = self.there.lock().await;
-        if there.is_some_and(|at| at.elapsed() < self.limits.busy_check) {
+    async fn probe(&self) -> Result<()> {
+        let mut probe_state = self.last_probe.lock().await;
+        if probe_state.is_some_and(|at| at.elapsed() < self.limits.busy_check) {
             return Ok(());
         }
-        if let Some(known) = self.down.lock().clone() {
-            return Err(known);
+        if let Some(error) = self.down.lock().clone() {
+            return Err(error);
         }
         match tokio::time::timeout(self.limits.connect_timeout, self.connector.connect()).await {
             Ok(Err(error)) if error.kind() != ErrorKind::TooManyConnections => Err(self.trip(error)),
             Ok(_) => {
-                *there = Some(Instant::now());
+                *probe_state = Some(Instant::now());
                 Ok(())
             }
-            Err(_) => Err(self.trip(self.silent(self.limits.connect_timeout))),
+            Err(_) => Err(self.trip(self.timeout_error(self.limits.connect_timeout))),
         }
     }
 
-    fn silent(&self, waited: Duration) -> Error {
+    fn timeout_error(&self, waited: Duration) -> Error {
         self.site.unavailable(format!("no response within {} ms", waited.as_millis()))
     }
 
     /// Returns a connection if one is available without waiting.
-    pub(super) async fn spare(&self) -> Option<Lease<C>> {
+    pub(super) async fn try_get(&self) -> Option<Lease<C>> {
         if self.down.lock().is_some() {
             return None;
         }
@@ -284,7 +292,7 @@ impl<C: Connector> Pool<C> {
 
 /// Reconnects with exponential backoff until the site is reachable.
 async fn retry<C: Connector>(pool: Weak<Pool<C>>) {
-    let mut pause = FIRST_RETRY;
+    let mut pause = MIN_RETRY_DELAY;
     loop {
         tokio::time::sleep(pause).await;
         let Some(pool) = pool.upgrade() else { return };
@@ -299,7 +307,7 @@ async fn retry<C: Connector>(pool: Weak<Pool<C>>) {
             Ok(Err(error)) => *pool.down.lock() = Some(error),
             Err(_) => {}
         }
-        pause = (pause * 2).min(LAST_RETRY);
+        pause = (pause * 2).min(MAX_RETRY_DELAY);
     }
 }
 
@@ -312,32 +320,36 @@ pub(super) struct Manager<C> {
 }
 
 /// The approximate number of round trips needed to open a connection.
-const TO_OPEN: u128 = 4;
+const CONNECT_ROUND_TRIPS: u128 = 4;
 
 impl<C: Connector> managed::Manager for Manager<C> {
-    type Type = Made<C::Connection>;
+    type Type = PooledConnection<C::Connection>;
     type Error = Error;
 
-    async fn create(&self) -> Result<Made<C::Connection>> {
+    async fn create(&self) -> Result<PooledConnection<C::Connection>> {
         let began = Instant::now();
         let connection = Box::pin(self.connector.connect()).await?;
-        let micros = began.elapsed().as_micros() / TO_OPEN;
+        let micros = began.elapsed().as_micros() / CONNECT_ROUND_TRIPS;
         self.round_trip.store(u64::try_from(micros).unwrap_or(u64::MAX).max(1), Ordering::Relaxed);
-        let here = event_loop();
-        Ok(Made { connection, at: here, mostly: here, lead: 0 })
+        let current_loop = event_loop();
+        Ok(PooledConnection { connection, home_loop: current_loop, majority_loop: current_loop, lead: 0 })
     }
 
-    async fn recycle(&self, connection: &mut Made<C::Connection>, metrics: &Metrics) -> RecycleResult<Error> {
+    async fn recycle(
+        &self,
+        connection: &mut PooledConnection<C::Connection>,
+        metrics: &Metrics,
+    ) -> RecycleResult<Error> {
         if self.connector.is_closed(connection) {
             return Err(RecycleError::message("closed"));
         }
         if metrics.age() > self.limits.max_lifetime {
             return Err(RecycleError::message("old"));
         }
-        if connection.belongs(event_loop()) {
+        if connection.should_migrate_to(event_loop()) {
             return Err(RecycleError::message("mostly used on another event loop"));
         }
-        if metrics.last_used() > self.limits.idle_check && !Box::pin(self.connector.try_out(connection)).await {
+        if metrics.last_used() > self.limits.idle_check && !Box::pin(self.connector.check_health(connection)).await {
             return Err(RecycleError::message("broken"));
         }
         Ok(())
@@ -349,15 +361,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_goes_where_most_of_its_uses_are() {
+    fn connection_migrates_to_event_loop_with_most_uses() {
         let threads: Vec<_> = (0..3).map(|_| std::thread::spawn(|| {}).thread().id()).map(Some).collect();
-        let made = || Made { connection: (), at: threads[0], mostly: threads[0], lead: 0 };
+        let made = || PooledConnection { connection: (), home_loop: threads[0], majority_loop: threads[0], lead: 0 };
         let goes_to = |uses: &[usize]| {
             let mut connection = made();
             (0..10_000).find_map(|n| {
-                let here = threads[uses[n % uses.len()]];
-                connection.used(here);
-                connection.belongs(here).then_some(uses[n % uses.len()])
+                let current_loop = threads[uses[n % uses.len()]];
+                connection.record_use(current_loop);
+                connection.should_migrate_to(current_loop).then_some(uses[n % uses.len()])
             })
         };
         assert_eq!(goes_to(&[1]), Some(1));

@@ -15,7 +15,7 @@ pub(super) trait Dialect {
     fn table(&self) -> &Table;
 
     /// Returns the column at a position, for use in an equality comparison.
-    fn equated(&self, at: usize) -> String;
+    fn equality_operand(&self, at: usize) -> String;
 
     /// Returns the column at a position, for use in an ordering comparison.
     fn ordered(&self, at: usize) -> String;
@@ -35,7 +35,7 @@ pub(super) struct Condition<'a, D> {
 
 impl<'a, D: Dialect> Condition<'a, D> {
     /// Returns the WHERE clause for an index range, which may be empty, and its parameter values.
-    pub(super) fn of_range(dialect: &'a D, order: &[usize], range: &KeyRange) -> (String, Vec<(SqlType, Value)>) {
+    pub(super) fn for_range(dialect: &'a D, order: &[usize], range: &KeyRange) -> (String, Vec<(SqlType, Value)>) {
         let mut condition = Condition { dialect, values: vec![] };
         let parts = condition.range(order, range);
         let text = if parts.is_empty() { String::new() } else { format!(" WHERE {}", parts.join(" AND ")) };
@@ -47,7 +47,7 @@ impl<'a, D: Dialect> Condition<'a, D> {
     ///
     /// Returns `None` if the site cannot evaluate it: the fragment is defined by a hash or by another table, or the
     /// site compares the columns differently.
-    pub(super) fn of_fragment(dialect: &'a D, fragment: FragmentId) -> Option<(String, Vec<(SqlType, Value)>)> {
+    pub(super) fn for_fragment(dialect: &'a D, fragment: FragmentId) -> Option<(String, Vec<(SqlType, Value)>)> {
         let table = dialect.table();
         let columns = table.fragmentation_positions();
         if !columns.iter().all(|at| dialect.is_comparable(*at)) {
@@ -74,9 +74,11 @@ impl<'a, D: Dialect> Condition<'a, D> {
                 Some(or(&values.iter().map(|value| self.equals(at, value)).collect::<Vec<_>>()))
             }
             FragmentBounds::Range { from, to } => {
-                let given: String =
-                    columns.iter().map(|at| format!("{} IS NOT NULL AND ", self.dialect.equated(*at))).collect();
-                let (lower, upper) = (self.beside(columns, from, false), self.beside(columns, to, true));
+                let given: String = columns
+                    .iter()
+                    .map(|at| format!("{} IS NOT NULL AND ", self.dialect.equality_operand(*at)))
+                    .collect();
+                let (lower, upper) = (self.compare_tuple(columns, from, false), self.compare_tuple(columns, to, true));
                 Some(format!("({given}{lower} AND {upper})"))
             }
             FragmentBounds::Hash { .. }
@@ -88,7 +90,7 @@ impl<'a, D: Dialect> Condition<'a, D> {
 
     /// Returns the condition that the columns, compared as a tuple, are below `bound` if `below` is true, and at or
     /// above it otherwise.
-    fn beside(&mut self, columns: &[usize], bound: &[RangeBound], below: bool) -> String {
+    fn compare_tuple(&mut self, columns: &[usize], bound: &[RangeBound], below: bool) -> String {
         let (Some(at), Some(first)) = (columns.first(), bound.first()) else { return (!below).to_string() };
         match first {
             RangeBound::Min => (!below).to_string(),
@@ -96,7 +98,7 @@ impl<'a, D: Dialect> Condition<'a, D> {
             RangeBound::Value(value) => {
                 let column = self.dialect.ordered(*at);
                 let (beyond, equal) = (self.parameter(*at, value), self.parameter(*at, value));
-                let rest = self.beside(&columns[1..], &bound[1..], below);
+                let rest = self.compare_tuple(&columns[1..], &bound[1..], below);
                 let sign = if below { "<" } else { ">" };
                 format!("({column} {sign} {beyond} OR ({column} = {equal} AND {rest}))")
             }
@@ -113,17 +115,17 @@ impl<'a, D: Dialect> Condition<'a, D> {
         let mut parts: Vec<String> = (0..equal).map(|at| self.equals(order[at], &lower[at])).collect();
         if let bound @ (Bound::Included(_) | Bound::Excluded(_)) = &range.lower {
             let strict = matches!(bound, Bound::Excluded(_));
-            parts.extend(self.beyond(&order[equal..], &lower[equal..], Side { upper: false, strict }));
+            parts.extend(self.bound_suffix(&order[equal..], &lower[equal..], Side { upper: false, strict }));
         }
         if let bound @ (Bound::Included(_) | Bound::Excluded(_)) = &range.upper {
             let strict = matches!(bound, Bound::Excluded(_));
-            parts.extend(self.beyond(&order[equal..], &upper[equal..], Side { upper: true, strict }));
+            parts.extend(self.bound_suffix(&order[equal..], &upper[equal..], Side { upper: true, strict }));
         }
         parts
     }
 
     /// Returns the condition for the part of a bound after the common prefix, or `None` if it is always true.
-    fn beyond(&mut self, order: &[usize], values: &[Value], side: Side) -> Option<String> {
+    fn bound_suffix(&mut self, order: &[usize], values: &[Value], side: Side) -> Option<String> {
         let (Some(at), Some(value)) = (order.first(), values.first()) else {
             // The whole bound is in the common prefix. A strict bound then excludes every row, and an inclusive one
             // none.
@@ -134,7 +136,7 @@ impl<'a, D: Dialect> Condition<'a, D> {
         }
         let further = self.compare(*at, value, Side { strict: true, ..side }).unwrap_or_else(|| "true".into());
         let equal = self.equals(*at, value);
-        let rest = self.beyond(&order[1..], &values[1..], side);
+        let rest = self.bound_suffix(&order[1..], &values[1..], side);
         let rest = rest.map(|r| format!(" AND {r}")).unwrap_or_default();
         Some(format!("({further} OR ({equal}{rest}))"))
     }
@@ -146,7 +148,7 @@ impl<'a, D: Dialect> Condition<'a, D> {
         let nullable = !not_null;
         // If the bound is more precise than the column, truncate it. An upper bound then becomes inclusive, and a lower
         // bound strict.
-        let before = moment_before(ty, value);
+        let before = truncate_to_precision(ty, value);
         let (value, strict) = before.as_ref().map_or((value, side.strict), |before| (before, !side.upper));
         Some(match (side.upper, strict, value.is_null()) {
             (false, true, true) => "false".into(),
@@ -166,7 +168,7 @@ impl<'a, D: Dialect> Condition<'a, D> {
     }
 
     fn equals(&mut self, at: usize, value: &Value) -> String {
-        let column = self.dialect.equated(at);
+        let column = self.dialect.equality_operand(at);
         if value.is_null() {
             return format!("{column} IS NULL");
         }
@@ -190,7 +192,7 @@ pub(super) fn has_more_digits(ty: &SqlType, value: &Value) -> bool {
 }
 
 /// Truncates a time value to the type's precision. Returns `None` if it has no extra digits.
-fn moment_before(ty: &SqlType, value: &Value) -> Option<Value> {
+fn truncate_to_precision(ty: &SqlType, value: &Value) -> Option<Value> {
     let digits = ty.second_digits().filter(|_| has_more_digits(ty, value))?;
     let unit = 10i64.pow(u32::from(MAX_SECOND_DIGITS - digits));
     let before = |micros: i64| micros - micros.rem_euclid(unit);

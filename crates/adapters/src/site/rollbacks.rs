@@ -4,7 +4,7 @@
 //! waits for locks is unaffected. `NOWAIT` and `SKIP LOCKED` would see these locks, so they first wait for the
 //! rollbacks.
 //!
-//! Invariant: a request waits only for rollbacks that started before it, and only until [`PATIENCE`] after each one
+//! Invariant: a request waits only for rollbacks that started before it, and only until [`MAX_ROLLBACK_WAIT`] after each one
 //! started.
 
 use atoll_ports::site::LockWait;
@@ -15,28 +15,28 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 /// After this time, the locks of a transaction that is rolling back are treated like any others. A large rollback may
 /// take minutes.
-const PATIENCE: Duration = Duration::from_secs(1);
+const MAX_ROLLBACK_WAIT: Duration = Duration::from_secs(1);
 
 /// The pending rollbacks of lock-holding transactions at one site, each with its deadline.
 #[derive(Default)]
-pub(super) struct Rollbacks(Mutex<Vec<(Instant, watch::Receiver<()>)>>);
+pub(super) struct PendingRollbacks(Mutex<Vec<(Instant, watch::Receiver<()>)>>);
 
 /// Marks a rollback as in progress until it is dropped.
-pub(super) struct Rollback {
+pub(super) struct RollbackGuard {
     _ends: watch::Sender<()>,
 }
 
-impl Rollbacks {
-    pub(super) fn begin(&self) -> Rollback {
+impl PendingRollbacks {
+    pub(super) fn begin(&self) -> RollbackGuard {
         let ((ends, ended), now) = (watch::channel(()), Instant::now());
         let mut all = self.0.lock();
         all.retain(|(deadline, ended)| *deadline > now && ended.has_changed().is_ok());
-        all.push((now + PATIENCE, ended));
-        Rollback { _ends: ends }
+        all.push((now + MAX_ROLLBACK_WAIT, ended));
+        RollbackGuard { _ends: ends }
     }
 
     /// Waits for earlier rollbacks, unless the lock request is going to wait for locks anyway.
-    pub(super) async fn before(&self, wait: LockWait) {
+    pub(super) async fn wait_before_locking(&self, wait: LockWait) {
         if wait == LockWait::Wait {
             return;
         }
@@ -48,13 +48,13 @@ impl Rollbacks {
     }
 }
 
-impl Rollback {
+impl RollbackGuard {
     /// Keeps the rollback in progress until the given future completes or times out.
-    pub(super) fn until(self, answered: impl Future<Output = ()> + Send + 'static) {
+    pub(super) fn hold_until(self, response: impl Future<Output = ()> + Send + 'static) {
         // Without a runtime the process is exiting.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         runtime.spawn(async move {
-            let _ = timeout(PATIENCE, answered).await;
+            let _ = timeout(MAX_ROLLBACK_WAIT, response).await;
             drop(self);
         });
     }
@@ -66,18 +66,18 @@ mod tests {
     use tokio::time::sleep;
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_rollback_holds_requests_up_once() {
-        let (rollbacks, began) = (Rollbacks::default(), Instant::now());
-        rollbacks.begin().until(sleep(PATIENCE / 4));
-        rollbacks.before(LockWait::Wait).await;
+    async fn slow_rollback_delays_requests_only_until_deadline() {
+        let (rollbacks, began) = (PendingRollbacks::default(), Instant::now());
+        rollbacks.begin().hold_until(sleep(MAX_ROLLBACK_WAIT / 4));
+        rollbacks.wait_before_locking(LockWait::Wait).await;
         assert_eq!(began.elapsed(), Duration::ZERO);
-        rollbacks.before(LockWait::NoWait).await;
-        assert_eq!(began.elapsed(), PATIENCE / 4);
+        rollbacks.wait_before_locking(LockWait::NoWait).await;
+        assert_eq!(began.elapsed(), MAX_ROLLBACK_WAIT / 4);
 
         let (_slow, began) = (rollbacks.begin(), Instant::now());
-        rollbacks.before(LockWait::SkipLocked).await;
-        rollbacks.before(LockWait::SkipLocked).await;
-        assert_eq!(began.elapsed(), PATIENCE);
+        rollbacks.wait_before_locking(LockWait::SkipLocked).await;
+        rollbacks.wait_before_locking(LockWait::SkipLocked).await;
+        assert_eq!(began.elapsed(), MAX_ROLLBACK_WAIT);
         drop(rollbacks.begin());
         assert_eq!(rollbacks.0.lock().len(), 1);
     }

@@ -9,7 +9,7 @@ use atoll_ports::query::{
 };
 
 /// Writes the constructs of a query in one engine's SQL dialect.
-pub(super) trait Spelling {
+pub(super) trait SqlWriter {
     /// The clause that must precede OFFSET if there is no limit.
     const UNLIMITED: &'static str;
 
@@ -23,7 +23,7 @@ pub(super) trait Spelling {
     fn constant(&self, ty: &SqlType, value: &Value) -> Result<String>;
 
     /// Writes a comparison.
-    fn compare(&self, how: Comparison, left: &SiteExpr, right: &SiteExpr) -> Result<String>;
+    fn compare(&self, operator: Comparison, left: &SiteExpr, right: &SiteExpr) -> Result<String>;
 
     /// Checks that the site evaluates an equality as Atoll does.
     ///
@@ -37,7 +37,7 @@ pub(super) trait Spelling {
     fn like(&self, value: &SiteExpr, pattern: &SiteExpr) -> Result<String>;
 
     /// Writes exact arithmetic with the given result type.
-    fn arithmetic(&self, how: Arithmetic, left: &SiteExpr, right: &SiteExpr, ty: &SqlType) -> Result<String>;
+    fn arithmetic(&self, operator: Arithmetic, left: &SiteExpr, right: &SiteExpr, ty: &SqlType) -> Result<String>;
 
     /// Writes a cast to a wider numeric type.
     fn widen(&self, value: &SiteExpr, ty: &SqlType) -> Result<String>;
@@ -65,12 +65,12 @@ pub(super) trait Spelling {
     }
 
     /// Writes an expression that is only tested for NULL.
-    fn presence(&self, value: &SiteExpr) -> Result<String> {
+    fn null_test_operand(&self, value: &SiteExpr) -> Result<String> {
         self.expr(value)
     }
 
     /// Returns the alias to use for an expression that cannot be written out in this position.
-    fn named(&self, _: &SiteExpr) -> Option<&str> {
+    fn alias(&self, _: &SiteExpr) -> Option<&str> {
         None
     }
 
@@ -109,7 +109,7 @@ pub(super) trait Spelling {
         let mut sql = String::from(" FROM ");
         for (at, source) in query.sources.iter().enumerate() {
             let relation = format!("{} s{at}", self.relation(at)?);
-            let (word, on) = match &source.join {
+            let (keyword, on) = match &source.join {
                 SourceJoin::First => {
                     sql += &relation;
                     continue;
@@ -118,7 +118,7 @@ pub(super) trait Spelling {
                 SourceJoin::Left(on) => ("LEFT JOIN", on),
             };
             let on = self.expr(&SiteExpr::And(on.clone()))?;
-            sql += &format!(" {word} {relation} ON {on}");
+            sql += &format!(" {keyword} {relation} ON {on}");
         }
         Ok(sql)
     }
@@ -130,9 +130,9 @@ pub(super) trait Spelling {
     }
 
     /// Writes a GROUP BY or PARTITION BY clause, if there are keys.
-    fn keys(&self, word: &str, keys: &[SiteExpr]) -> Result<String> {
+    fn keys(&self, keyword: &str, keys: &[SiteExpr]) -> Result<String> {
         let keys = keys.iter().map(|key| self.group_key(key)).collect::<Result<Vec<_>>>()?;
-        Ok(clause_of(word, ", ", &keys))
+        Ok(clause_of(keyword, ", ", &keys))
     }
 
     /// Writes a window function call with SQL's default frame.
@@ -153,24 +153,24 @@ pub(super) trait Spelling {
 
     /// Writes an expression, parenthesized as needed for any context.
     fn expr(&self, expr: &SiteExpr) -> Result<String> {
-        if let Some(name) = self.named(expr) {
+        if let Some(name) = self.alias(expr) {
             return Ok(name.to_owned());
         }
         Ok(match expr {
             SiteExpr::Column { source, position, .. } => self.column(*source, *position)?,
             SiteExpr::Value(ty, value) => self.constant(ty, value)?,
-            SiteExpr::Compare(how, left, right) => self.compare(*how, left, right)?,
+            SiteExpr::Compare(operator, left, right) => self.compare(*operator, left, right)?,
             SiteExpr::And(parts) => chain(&self.all(parts)?, " AND ", "true"),
             SiteExpr::Or(parts) => chain(&self.all(parts)?, " OR ", "false"),
             SiteExpr::Not(inner) => format!("(NOT {})", self.expr(inner)?),
-            SiteExpr::IsNull(inner) => format!("({} IS NULL)", self.presence(inner)?),
+            SiteExpr::IsNull(inner) => format!("({} IS NULL)", self.null_test_operand(inner)?),
             SiteExpr::In(_, list) if list.is_empty() => "false".into(),
             SiteExpr::In(left, list) => {
                 list.iter().try_for_each(|value| self.check_equality(left, value))?;
                 format!("({} IN ({}))", self.expr(left)?, self.all(list)?.join(", "))
             }
             SiteExpr::Like(value, pattern) => self.like(value, pattern)?,
-            SiteExpr::Arithmetic(how, left, right, ty) => self.arithmetic(*how, left, right, ty)?,
+            SiteExpr::Arithmetic(operator, left, right, ty) => self.arithmetic(*operator, left, right, ty)?,
             SiteExpr::Case { branches, otherwise, .. } => {
                 let mut sql = String::from("CASE");
                 for (condition, value) in branches {
@@ -196,7 +196,7 @@ pub(super) trait Spelling {
 ///
 /// # Errors
 /// `NotSupported` for such a query.
-pub(super) fn one_copy_each(query: &SiteQuery) -> Result<()> {
+pub(super) fn check_single_replica_sources(query: &SiteQuery) -> Result<()> {
     let alone = query.sources.iter().all(|source| source.beside.is_empty());
     if alone {
         Ok(())
@@ -207,12 +207,12 @@ pub(super) fn one_copy_each(query: &SiteQuery) -> Result<()> {
     }
 }
 
-fn clause_of(word: &str, between: &str, parts: &[String]) -> String {
-    if parts.is_empty() { String::new() } else { format!("{word}{}", parts.join(between)) }
+fn clause_of(keyword: &str, separator: &str, parts: &[String]) -> String {
+    if parts.is_empty() { String::new() } else { format!("{keyword}{}", parts.join(separator)) }
 }
 
-fn chain(parts: &[String], between: &str, empty: &str) -> String {
-    if parts.is_empty() { empty.to_owned() } else { format!("({})", parts.join(between)) }
+fn chain(parts: &[String], separator: &str, empty: &str) -> String {
+    if parts.is_empty() { empty.to_owned() } else { format!("({})", parts.join(separator)) }
 }
 
 fn one() -> Output {
@@ -221,8 +221,8 @@ fn one() -> Output {
 }
 
 /// Returns the SQL operator for a comparison.
-pub(super) fn comparison(how: Comparison) -> &'static str {
-    match how {
+pub(super) fn comparison(operator: Comparison) -> &'static str {
+    match operator {
         Comparison::Equal => "=",
         Comparison::NotEqual => "<>",
         Comparison::Less => "<",
@@ -233,8 +233,8 @@ pub(super) fn comparison(how: Comparison) -> &'static str {
 }
 
 /// Returns the SQL operator for an arithmetic operation.
-pub(super) fn operation(how: Arithmetic) -> &'static str {
-    match how {
+pub(super) fn operation(operator: Arithmetic) -> &'static str {
+    match operator {
         Arithmetic::Add => "+",
         Arithmetic::Subtract => "-",
         Arithmetic::Multiply => "*",

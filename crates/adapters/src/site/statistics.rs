@@ -10,44 +10,49 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The age at which statistics are refreshed.
-const AGE: Duration = Duration::from_secs(30);
+const MAX_AGE: Duration = Duration::from_secs(30);
 
 /// The cached statistics of each replica at a site, with the time of the last refresh request.
 #[derive(Default)]
-pub(super) struct Statistics(Mutex<HashMap<FragmentId, Known>>);
+pub(super) struct StatisticsCache(Mutex<HashMap<FragmentId, CachedStatistics>>);
 
 #[derive(Clone, Copy)]
-struct Known {
+struct CachedStatistics {
     statistics: FragmentStatistics,
-    asked: Instant,
+    requested_at: Instant,
 }
 
-impl Statistics {
+impl StatisticsCache {
     /// Returns the cached statistics of a replica, and calls `refresh` if they are old.
-    pub(super) fn of(&self, fragment: FragmentId, ask: impl FnOnce(tokio::runtime::Handle)) -> FragmentStatistics {
+    pub(super) fn get_or_refresh(
+        &self,
+        fragment: FragmentId,
+        refresh: impl FnOnce(tokio::runtime::Handle),
+    ) -> FragmentStatistics {
         let now = Instant::now();
         let mut all = self.0.lock();
-        let known = all
-            .entry(fragment)
-            .or_insert(Known { statistics: FragmentStatistics::default(), asked: now.checked_sub(AGE).unwrap_or(now) });
-        if now.duration_since(known.asked) >= AGE
+        let cached = all.entry(fragment).or_insert(CachedStatistics {
+            statistics: FragmentStatistics::default(),
+            requested_at: now.checked_sub(MAX_AGE).unwrap_or(now),
+        });
+        if now.duration_since(cached.requested_at) >= MAX_AGE
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            known.asked = now;
-            ask(runtime);
+            cached.requested_at = now;
+            refresh(runtime);
         }
-        known.statistics
+        cached.statistics
     }
 
     /// Stores the values that the server returned.
-    pub(super) fn learn(&self, fragment: FragmentId, rows: u64, bytes: u64) {
-        if let Some(known) = self.0.lock().get_mut(&fragment) {
-            known.statistics = FragmentStatistics { rows, bytes, modifications: 0 };
+    pub(super) fn update(&self, fragment: FragmentId, rows: u64, bytes: u64) {
+        if let Some(cached) = self.0.lock().get_mut(&fragment) {
+            cached.statistics = FragmentStatistics { rows, bytes, modifications: 0 };
         }
     }
 
     /// Removes the entry of a dropped replica.
-    pub(super) fn forget(&self, fragment: FragmentId) {
+    pub(super) fn remove(&self, fragment: FragmentId) {
         self.0.lock().remove(&fragment);
     }
 }

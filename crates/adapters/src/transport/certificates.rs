@@ -32,7 +32,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// How far a node's clock may be behind the clock of the machine that issued its certificate.
-const SKEW: Duration = Duration::from_secs(60 * 60);
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
 
 /// The certificate authority that signs a cluster's node certificates.
 pub struct Authority {
@@ -41,7 +41,7 @@ pub struct Authority {
 }
 
 /// A node's certificate and private key, in PEM format.
-pub struct Issued {
+pub struct NodeCertificate {
     /// The node that the certificate identifies.
     pub node: NodeId,
     /// The certificate.
@@ -56,10 +56,10 @@ impl Authority {
     /// # Errors
     /// `Internal` if the system cannot provide random numbers.
     pub fn new(validity: Duration) -> Result<Authority> {
-        let key = KeyPair::generate().map_err(unmade)?;
-        let mut params = of_authority(&key);
-        valid(&mut params, validity);
-        let certificate = params.self_signed(&key).map_err(unmade)?.pem();
+        let key = KeyPair::generate().map_err(generation_error)?;
+        let mut params = authority_params(&key);
+        set_validity(&mut params, validity);
+        let certificate = params.self_signed(&key).map_err(generation_error)?.pem();
         Ok(Authority { certificate, issuer: Issuer::new(params, key) })
     }
 
@@ -75,13 +75,13 @@ impl Authority {
             (false, false) => {
                 let authority = Self::new(validity)?;
                 fs::create_dir_all(directory).map_err(|error| io(directory, &error))?;
-                write(&key, &authority.issuer.key().serialize_pem(), Existing::Stays)?;
-                write(&certificate, &authority.certificate, Existing::Stays)?;
+                write(&key, &authority.issuer.key().serialize_pem(), Existing::Keep)?;
+                write(&certificate, &authority.certificate, Existing::Keep)?;
                 Ok(authority)
             }
-            (there, _) => {
-                let (there, missing) = if there { (certificate, key) } else { (key, certificate) };
-                let message = format!("file {} exists, but {} is missing", there.display(), missing.display());
+            (present, _) => {
+                let (present, missing) = if present { (certificate, key) } else { (key, certificate) };
+                let message = format!("file {} exists, but {} is missing", present.display(), missing.display());
                 Err(Error::new(ErrorKind::ConfigurationFile, message)
                     .hint("Restore the missing file, or choose another directory for a new authority."))
             }
@@ -93,14 +93,14 @@ impl Authority {
     /// # Errors
     /// `ConfigurationFile` if the key is invalid.
     pub fn from_pem(certificate: String, key: &str) -> Result<Authority> {
-        let unread = |error| {
+        let parse_error = |error| {
             Error::new(
                 ErrorKind::ConfigurationFile,
                 format!("could not parse the certificate authority's key: {error}"),
             )
         };
-        let key = KeyPair::from_pem(key).map_err(unread)?;
-        Ok(Authority { certificate, issuer: Issuer::new(of_authority(&key), key) })
+        let key = KeyPair::from_pem(key).map_err(parse_error)?;
+        Ok(Authority { certificate, issuer: Issuer::new(authority_params(&key), key) })
     }
 
     /// Returns the authority's certificate in PEM format. Every node needs it.
@@ -113,7 +113,7 @@ impl Authority {
     /// # Errors
     /// `InvalidParameterValue` for an invalid host. `ConfigurationFile` if the authority's certificate has expired or
     /// does not match its key.
-    pub fn issue(&self, node: NodeId, hosts: &[String], validity: Duration) -> Result<Issued> {
+    pub fn issue(&self, node: NodeId, hosts: &[String], validity: Duration) -> Result<NodeCertificate> {
         let name = node_name(node);
         let names: Vec<String> = std::iter::once(&name).chain(hosts).cloned().collect();
         let not_a_host = |error| {
@@ -126,17 +126,17 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
-        valid(&mut params, validity);
-        let key = KeyPair::generate().map_err(unmade)?;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(unmade)?.pem();
-        let issued = Issued { node, certificate, key: key.serialize_pem() };
+        set_validity(&mut params, validity);
+        let key = KeyPair::generate().map_err(generation_error)?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(generation_error)?.pem();
+        let issued = NodeCertificate { node, certificate, key: key.serialize_pem() };
         // Validate the certificate now, rather than when the node starts.
         PeerTls::from_pem(self.certificate.as_bytes(), issued.certificate.as_bytes(), issued.key.as_bytes())?;
         Ok(issued)
     }
 }
 
-impl Issued {
+impl NodeCertificate {
     /// Writes the certificate and key to a directory, replacing the node's existing files. Returns both paths.
     ///
     /// # Errors
@@ -144,8 +144,8 @@ impl Issued {
     pub fn save(&self, directory: &Path) -> Result<(PathBuf, PathBuf)> {
         let name = node_name(self.node);
         let (certificate, key) = (directory.join(format!("{name}.pem")), directory.join(format!("{name}-key.pem")));
-        write(&key, &self.key, Existing::Goes)?;
-        write(&certificate, &self.certificate, Existing::Goes)?;
+        write(&key, &self.key, Existing::Replace)?;
+        write(&certificate, &self.certificate, Existing::Replace)?;
         Ok((certificate, key))
     }
 }
@@ -157,7 +157,7 @@ impl fmt::Debug for Authority {
     }
 }
 
-impl fmt::Debug for Issued {
+impl fmt::Debug for NodeCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Issued").field("node", &self.node).finish_non_exhaustive()
     }
@@ -170,7 +170,7 @@ pub(super) fn node_name(node: NodeId) -> String {
 
 /// Returns the parameters of an authority's certificate. They are derived from the key, so the key alone is enough to
 /// sign, and different authorities have different names.
-fn of_authority(key: &KeyPair) -> CertificateParams {
+fn authority_params(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     let id: String = params.key_identifier(key).iter().take(4).map(|byte| format!("{byte:02x}")).collect();
     params.distinguished_name = common_name(format!("Atoll authority {id}"));
@@ -185,23 +185,23 @@ fn common_name(name: String) -> DistinguishedName {
     distinguished
 }
 
-fn valid(params: &mut CertificateParams, validity: Duration) {
+fn set_validity(params: &mut CertificateParams, validity: Duration) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let epoch = date_time_ymd(1970, 1, 1);
-    params.not_before = epoch + now.saturating_sub(SKEW);
+    params.not_before = epoch + now.saturating_sub(MAX_CLOCK_SKEW);
     params.not_after = epoch + now + validity;
 }
 
 /// How to treat an existing file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Existing {
-    Stays,
-    Goes,
+    Keep,
+    Replace,
 }
 
 /// Writes a file that only its owner can read. Certificates are not secret, but no other user needs them.
 fn write(path: &Path, content: &str, existing: Existing) -> Result<()> {
-    if existing == Existing::Goes && path.exists() {
+    if existing == Existing::Replace && path.exists() {
         fs::remove_file(path).map_err(|error| io(path, &error))?;
     }
     let mut options = OpenOptions::new();
@@ -223,7 +223,7 @@ fn io(path: &Path, error: &std::io::Error) -> Error {
     Error::new(ErrorKind::Io, format!("{}: {error}", path.display()))
 }
 
-fn unmade(error: rcgen::Error) -> Error {
+fn generation_error(error: rcgen::Error) -> Error {
     Error::internal(format!("could not generate certificate: {error}"))
 }
 
@@ -239,7 +239,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     #[test]
-    fn an_authority_is_made_once() -> TestResult {
+    fn authority_is_created_only_once() -> TestResult {
         let directory = tempfile::tempdir()?;
         let first = Authority::in_directory(directory.path(), HOUR)?;
         let key = fs::read(directory.path().join("ca-key.pem"))?;
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_issued() -> TestResult {
+    fn rejects_invalid_host_and_mismatched_key() -> TestResult {
         let authority = Authority::new(HOUR)?;
         let issued = authority.issue(NodeId(1), &["näher".to_owned()], HOUR).map(drop).map_err(|error| error.kind());
         assert_eq!(issued, Err(ErrorKind::InvalidParameterValue));

@@ -17,12 +17,12 @@
 //! A relay is trusted to name the original sender. Every node is an authenticated cluster member and could modify its
 //! own rows anyway.
 //!
-//! Invariant: a [`Failure`] never claims more certainty about delivery than is known, even if the relay detected it.
+//! Invariant: a [`RpcError`] never claims more certainty about delivery than is known, even if the relay detected it.
 
-use super::hand_on;
+use super::forward_stream;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
-use atoll_ports::transport::{Answerer, Answerers, Conversation, Failure, Service, Transport, bounded};
+use atoll_ports::transport::{RpcError, RpcHandler, RpcHandlers, RpcStream, Service, Transport, check_message_size};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::{Either, select};
@@ -39,61 +39,61 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// The interval between checks of whether a node behind a detour is directly reachable again.
-const EVERY: Duration = Duration::from_secs(1);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time within which a live node responds to a probe. A shorter timeout is no evidence of a partition.
-const SOON: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The minimum interval between unsuccessful searches for a route to the same node.
-const PAUSE: Duration = Duration::from_secs(1);
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum number of candidate relays.
-const COMPANIONS: usize = 1000;
+const MAX_RELAY_CANDIDATES: usize = 1000;
 
 /// The header of a [`Service::Detours`] request. Any forwarded payload follows it.
 #[derive(Serialize, Deserialize)]
-enum Question {
+enum RelayRequest {
     /// Probes the receiver. Returns `()`.
-    Here,
+    Ping,
     /// Asks the receiver to probe the node at this address. Returns `()` if that succeeds, and an error otherwise.
-    Reaches(String),
+    Probe(String),
     /// Asks the receiver to tell the node at this address that the sender has lost its connections to it. Returns `()`.
     Sever(String),
     /// Reports that the given node has lost the connections that it opened to the receiver. Returns `()`.
     Severed(NodeId),
-    /// Asks the receiver to forward the payload to this address, with the given timeout. The response is a [`Passed`].
-    To { address: String, service: String, within: Duration },
+    /// Asks the receiver to forward the payload to this address, with the given timeout. The response is a [`RelayOutcome`].
+    Forward { address: String, service: String, within: Duration },
     /// A payload that was forwarded on behalf of the given node.
-    For { from: NodeId, service: String },
+    Forwarded { from: NodeId, service: String },
 }
 
 /// The outcome of a forwarded request. The bytes of a successful response follow it.
 #[derive(Serialize, Deserialize)]
-enum Passed {
-    Answer,
-    Unreached(Error),
-    Absent(Error),
-    Lost(Error),
-    Refused(Error),
+enum RelayOutcome {
+    Response,
+    Unreachable(Error),
+    ConnectionRefused(Error),
+    NoResponse(Error),
+    Remote(Error),
 }
 
-impl Passed {
-    fn failure(failure: Failure) -> Passed {
+impl RelayOutcome {
+    fn failure(failure: RpcError) -> RelayOutcome {
         match failure {
-            Failure::Unreached(error) => Passed::Unreached(error),
-            Failure::Absent(error) => Passed::Absent(error),
-            Failure::Lost(error) => Passed::Lost(error),
-            Failure::Answered(error) => Passed::Refused(error),
+            RpcError::Unreachable(error) => RelayOutcome::Unreachable(error),
+            RpcError::ConnectionRefused(error) => RelayOutcome::ConnectionRefused(error),
+            RpcError::NoResponse(error) => RelayOutcome::NoResponse(error),
+            RpcError::Remote(error) => RelayOutcome::Remote(error),
         }
     }
 
-    fn outcome(self, rest: Bytes) -> Result<Bytes, Failure> {
+    fn outcome(self, rest: Bytes) -> Result<Bytes, RpcError> {
         match self {
-            Passed::Answer => Ok(rest),
-            Passed::Unreached(error) => Err(Failure::Unreached(error)),
-            Passed::Absent(error) => Err(Failure::Absent(error)),
-            Passed::Lost(error) => Err(Failure::Lost(error)),
-            Passed::Refused(error) => Err(Failure::Answered(error)),
+            RelayOutcome::Response => Ok(rest),
+            RelayOutcome::Unreachable(error) => Err(RpcError::Unreachable(error)),
+            RelayOutcome::ConnectionRefused(error) => Err(RpcError::ConnectionRefused(error)),
+            RelayOutcome::NoResponse(error) => Err(RpcError::NoResponse(error)),
+            RelayOutcome::Remote(error) => Err(RpcError::Remote(error)),
         }
     }
 }
@@ -113,21 +113,21 @@ fn read<T: for<'a> Deserialize<'a>>(message: &Bytes) -> Result<(T, Bytes)> {
 
 /// A transport that relays through other nodes when necessary. Clones share their state.
 #[derive(Clone)]
-pub struct Detours(Arc<Ways>);
+pub struct Detours(Arc<Router>);
 
-struct Ways {
+struct Router {
     direct: Arc<dyn Transport>,
     /// True if any detour exists.
-    any: AtomicBool,
-    known: Mutex<Known>,
+    has_detours: AtomicBool,
+    routes: Mutex<RouteTable>,
     /// Signalled when a detour ends.
-    left: Notify,
+    detour_ended: Notify,
 }
 
 #[derive(Default)]
-struct Known {
+struct RouteTable {
     /// The addresses of the nodes that responded to their last direct request.
-    companions: BTreeSet<String>,
+    relay_candidates: BTreeSet<String>,
     /// The relay's address for each node that has a detour.
     detours: BTreeMap<String, String>,
     /// The time of the last search for a route to each node, or `None` while it is in progress.
@@ -137,216 +137,225 @@ struct Known {
 impl Detours {
     /// Wraps a transport, which is used directly whenever possible.
     pub fn around(direct: Arc<dyn Transport>) -> Detours {
-        Detours(Arc::new(Ways { direct, any: AtomicBool::new(false), known: Mutex::default(), left: Notify::new() }))
+        Detours(Arc::new(Router {
+            direct,
+            has_detours: AtomicBool::new(false),
+            routes: Mutex::default(),
+            detour_ended: Notify::new(),
+        }))
     }
 
     /// Returns the handler for [`Service::Detours`]. It forwards requests for other nodes, and passes those for this
     /// node to `own`. `sever` is called with each node that has lost its connections to this one.
-    pub fn answerer(&self, own: Answerers, sever: impl Fn(NodeId) + Send + Sync + 'static) -> Arc<dyn Answerer> {
-        Arc::new(Between { direct: self.0.direct.clone(), own, sever: Box::new(sever) })
+    pub fn handler(&self, own: RpcHandlers, sever: impl Fn(NodeId) + Send + Sync + 'static) -> Arc<dyn RpcHandler> {
+        Arc::new(RelayHandler { direct: self.0.direct.clone(), own, sever: Box::new(sever) })
     }
 
     /// Returns the address of the relay for a node, or `None` if it is reached directly.
-    pub fn to(&self, address: &str) -> Option<String> {
+    pub fn relay_for(&self, address: &str) -> Option<String> {
         self.0.detour(address)
     }
 }
 
 impl fmt::Debug for Detours {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let detours = &self.0.known.lock().detours;
+        let detours = &self.0.routes.lock().detours;
         f.debug_struct("Detours").field("direct", &self.0.direct).field("detours", detours).finish()
     }
 }
 
 #[dyn_async]
 impl Transport for Detours {
-    async fn ask(&self, address: &str, service: Service, question: Bytes, within: Duration) -> Result<Bytes, Failure> {
-        if let Some(by) = self.0.detour(address) {
-            bounded(service, &question).map_err(Failure::Unreached)?;
-            return self.0.ask_by(&by, address, service, &question, within).await;
+    async fn call(&self, address: &str, service: Service, request: Bytes, within: Duration) -> Result<Bytes, RpcError> {
+        if let Some(relay) = self.0.detour(address) {
+            check_message_size(service, &request).map_err(RpcError::Unreachable)?;
+            return self.0.call_via(&relay, address, service, &request, within).await;
         }
-        let answer = self.0.direct.ask(address, service, question, within).await;
-        match &answer {
+        let response = self.0.direct.call(address, service, request, within).await;
+        match &response {
             // Every node receives these two services regularly, so they suffice to track reachability.
-            Ok(_) if matches!(service, Service::Membership | Service::Sites) => self.0.reaches(address),
+            Ok(_) if matches!(service, Service::Membership | Service::Sites) => self.0.mark_reachable(address),
             // A refused connection may also come from a firewall on the path.
-            Err(Failure::Unreached(_) | Failure::Absent(_)) => self.0.doubt(address),
-            Err(Failure::Lost(_)) if within >= SOON => self.0.doubt(address),
+            Err(RpcError::Unreachable(_) | RpcError::ConnectionRefused(_)) => self.0.mark_suspect(address),
+            Err(RpcError::NoResponse(_)) if within >= PROBE_TIMEOUT => self.0.mark_suspect(address),
             _ => {}
         }
-        answer
+        response
     }
 
-    async fn converse(&self, address: &str, service: Service, opening: Bytes) -> Result<Conversation, Failure> {
-        let Some(by) = self.0.detour(address) else {
-            let begun = self.0.direct.converse(address, service, opening).await;
-            if begun.is_err() {
-                self.0.doubt(address);
+    async fn open_stream(&self, address: &str, service: Service, opening: Bytes) -> Result<RpcStream, RpcError> {
+        let Some(relay) = self.0.detour(address) else {
+            let opened = self.0.direct.open_stream(address, service, opening).await;
+            if opened.is_err() {
+                self.0.mark_suspect(address);
             }
-            return begun;
+            return opened;
         };
-        bounded(service, &opening).map_err(Failure::Unreached)?;
-        let head = Question::To { address: address.to_owned(), service: service.name().to_owned(), within: SOON };
-        let opening = write(&head, &opening).map_err(Failure::Unreached)?;
-        let begun = self.0.direct.converse(&by, Service::Detours, opening).await;
-        begun.map_err(|failure| self.0.failed(address, &by, failure))
+        check_message_size(service, &opening).map_err(RpcError::Unreachable)?;
+        let head = RelayRequest::Forward {
+            address: address.to_owned(),
+            service: service.name().to_owned(),
+            within: PROBE_TIMEOUT,
+        };
+        let opening = write(&head, &opening).map_err(RpcError::Unreachable)?;
+        let opened = self.0.direct.open_stream(&relay, Service::Detours, opening).await;
+        opened.map_err(|failure| self.0.relay_failure(address, &relay, failure))
     }
 }
 
-impl Ways {
+impl Router {
     fn detour(&self, address: &str) -> Option<String> {
-        if !self.any.load(Ordering::Relaxed) {
+        if !self.has_detours.load(Ordering::Relaxed) {
             return None;
         }
-        self.known.lock().detours.get(address).cloned()
+        self.routes.lock().detours.get(address).cloned()
     }
 
-    async fn ask_by(
+    async fn call_via(
         &self,
-        by: &str,
+        relay: &str,
         address: &str,
         service: Service,
-        question: &Bytes,
+        request: &Bytes,
         within: Duration,
-    ) -> Result<Bytes, Failure> {
-        let head = Question::To { address: address.to_owned(), service: service.name().to_owned(), within };
-        let question = write(&head, question).map_err(Failure::Unreached)?;
-        match self.direct.ask(by, Service::Detours, question, within).await {
-            Ok(answer) => {
-                let (passed, rest) = read::<Passed>(&answer).map_err(Failure::Lost)?;
-                let outcome = passed.outcome(rest);
-                if let Err(Failure::Unreached(_) | Failure::Absent(_)) = &outcome {
-                    self.leave(address, by);
+    ) -> Result<Bytes, RpcError> {
+        let head = RelayRequest::Forward { address: address.to_owned(), service: service.name().to_owned(), within };
+        let request = write(&head, request).map_err(RpcError::Unreachable)?;
+        match self.direct.call(relay, Service::Detours, request, within).await {
+            Ok(response) => {
+                let (relay_outcome, rest) = read::<RelayOutcome>(&response).map_err(RpcError::NoResponse)?;
+                let outcome = relay_outcome.outcome(rest);
+                if let Err(RpcError::Unreachable(_) | RpcError::ConnectionRefused(_)) = &outcome {
+                    self.remove_detour(address, relay);
                 }
                 outcome
             }
-            Err(failure) => Err(self.failed(address, by, failure)),
+            Err(failure) => Err(self.relay_failure(address, relay, failure)),
         }
     }
 
     /// Converts a failure to reach the relay to a failure for the destination.
-    fn failed(&self, address: &str, by: &str, failure: Failure) -> Failure {
+    fn relay_failure(&self, address: &str, relay: &str, failure: RpcError) -> RpcError {
         match failure {
-            Failure::Absent(error) | Failure::Unreached(error) => {
-                self.leave(address, by);
-                Failure::Unreached(error)
+            RpcError::ConnectionRefused(error) | RpcError::Unreachable(error) => {
+                self.remove_detour(address, relay);
+                RpcError::Unreachable(error)
             }
             // The request may have been forwarded.
             other => other,
         }
     }
 
-    fn reaches(&self, address: &str) {
-        let mut known = self.known.lock();
-        if known.companions.len() < COMPANIONS && !known.companions.contains(address) {
-            known.companions.insert(address.to_owned());
+    fn mark_reachable(&self, address: &str) {
+        let mut routes = self.routes.lock();
+        if routes.relay_candidates.len() < MAX_RELAY_CANDIDATES && !routes.relay_candidates.contains(address) {
+            routes.relay_candidates.insert(address.to_owned());
         }
     }
 
     /// Removes a detour if it still uses the given relay.
-    fn leave(&self, address: &str, by: &str) {
-        let mut known = self.known.lock();
-        if known.detours.get(address).is_some_and(|current| current == by) {
-            known.detours.remove(address);
-            self.any.store(!known.detours.is_empty(), Ordering::Relaxed);
-            self.left.notify_waiters();
+    fn remove_detour(&self, address: &str, relay: &str) {
+        let mut routes = self.routes.lock();
+        if routes.detours.get(address).is_some_and(|current| current == relay) {
+            routes.detours.remove(address);
+            self.has_detours.store(!routes.detours.is_empty(), Ordering::Relaxed);
+            self.detour_ended.notify_waiters();
         }
     }
 
     /// Starts a search for a detour to an unresponsive node, unless there was one recently.
-    fn doubt(self: &Arc<Self>, address: &str) {
+    fn mark_suspect(self: &Arc<Self>, address: &str) {
         {
-            let mut known = self.known.lock();
-            known.companions.remove(address);
-            let is_due = |last: &Option<Instant>| last.is_some_and(|last| last.elapsed() >= PAUSE);
-            if known.companions.is_empty() || !known.searches.get(address).is_none_or(is_due) {
+            let mut routes = self.routes.lock();
+            routes.relay_candidates.remove(address);
+            let is_due = |last: &Option<Instant>| last.is_some_and(|last| last.elapsed() >= SEARCH_INTERVAL);
+            if routes.relay_candidates.is_empty() || !routes.searches.get(address).is_none_or(is_due) {
                 return;
             }
             // Remove expired entries.
-            known.searches.retain(|_, last| last.is_none_or(|last| last.elapsed() < PAUSE));
-            known.searches.insert(address.to_owned(), None);
+            routes.searches.retain(|_, last| last.is_none_or(|last| last.elapsed() < SEARCH_INTERVAL));
+            routes.searches.insert(address.to_owned(), None);
         }
-        tokio::spawn(seek(Arc::downgrade(self), address.to_owned()));
+        tokio::spawn(maintain_detour(Arc::downgrade(self), address.to_owned()));
     }
 
     /// Returns true if the node responds to a direct probe.
-    async fn is_near(&self, address: &str) -> bool {
-        let Ok(question) = write(&Question::Here, &[]) else { return false };
+    async fn is_directly_reachable(&self, address: &str) -> bool {
+        let Ok(request) = write(&RelayRequest::Ping, &[]) else { return false };
         // Allow time for the transport to drop a dead connection, and for a slow node to respond.
-        let answer = self.direct.ask(address, Service::Detours, question, 2 * SOON).await;
-        let is_near = matches!(answer, Ok(_) | Err(Failure::Answered(_)));
-        if is_near {
-            self.reaches(address);
+        let response = self.direct.call(address, Service::Detours, request, 2 * PROBE_TIMEOUT).await;
+        let is_direct = matches!(response, Ok(_) | Err(RpcError::Remote(_)));
+        if is_direct {
+            self.mark_reachable(address);
         }
-        is_near
+        is_direct
     }
 
     /// Returns true if the given relay can reach the node.
-    async fn guides(&self, by: &str, address: &str) -> bool {
-        let Ok(question) = write(&Question::Reaches(address.to_owned()), &[]) else { return false };
-        self.direct.ask(by, Service::Detours, question, 2 * SOON).await.is_ok()
+    async fn can_relay(&self, relay: &str, address: &str) -> bool {
+        let Ok(request) = write(&RelayRequest::Probe(address.to_owned()), &[]) else { return false };
+        self.direct.call(relay, Service::Detours, request, 2 * PROBE_TIMEOUT).await.is_ok()
     }
 
     /// Returns the first other node that reports that it can reach the node.
-    async fn guide(&self, address: &str) -> Option<String> {
-        let companions: Vec<String> =
-            self.known.lock().companions.iter().filter(|other| *other != address).cloned().collect();
-        let asked = companions.into_iter().map(async |by| self.guides(&by, address).await.then_some(by));
-        let asked: FuturesUnordered<_> = asked.collect();
-        asked.filter_map(std::future::ready).next().await
+    async fn find_relay(&self, address: &str) -> Option<String> {
+        let candidates: Vec<String> =
+            self.routes.lock().relay_candidates.iter().filter(|other| *other != address).cloned().collect();
+        let probes = candidates.into_iter().map(async |relay| self.can_relay(&relay, address).await.then_some(relay));
+        let probes: FuturesUnordered<_> = probes.collect();
+        probes.filter_map(std::future::ready).next().await
     }
 
     /// Establishes a detour, if the node needs one and a relay is available.
-    async fn find(&self, address: &str) -> Option<String> {
+    async fn establish_detour(&self, address: &str) -> Option<String> {
         // A node that is merely slow needs no detour.
-        let (is_near, guide) = tokio::join!(self.is_near(address), self.guide(address));
-        let by = guide.filter(|_| !is_near)?;
+        let (is_direct, candidate) = tokio::join!(self.is_directly_reachable(address), self.find_relay(address));
+        let relay = candidate.filter(|_| !is_direct)?;
         // Check again, because the node may have stopped between the two probes.
-        if !self.guides(&by, address).await {
+        if !self.can_relay(&relay, address).await {
             return None;
         }
-        tracing::warn!(node = address, by, "node is not directly reachable; relaying through another node");
+        tracing::warn!(node = address, by = relay, "node is not directly reachable; relaying through another node");
         // Close the direct connections at both ends. Their transactions block others until they are known to have
         // ended.
-        self.direct.give_up(address);
-        if let Ok(question) = write(&Question::Sever(address.to_owned()), &[])
-            && let Err(failure) = self.direct.ask(&by, Service::Detours, question, 2 * SOON).await
+        self.direct.fail_pending(address);
+        if let Ok(request) = write(&RelayRequest::Sever(address.to_owned()), &[])
+            && let Err(failure) = self.direct.call(&relay, Service::Detours, request, 2 * PROBE_TIMEOUT).await
         {
             tracing::debug!(node = address, %failure, "could not notify node of its lost connections");
         }
-        self.known.lock().detours.insert(address.to_owned(), by.clone());
-        self.any.store(true, Ordering::Relaxed);
-        Some(by)
+        self.routes.lock().detours.insert(address.to_owned(), relay.clone());
+        self.has_detours.store(true, Ordering::Relaxed);
+        Some(relay)
     }
 
     /// Returns true if a detour is still needed and still works.
-    async fn holds(&self, address: &str, by: &str) -> bool {
+    async fn is_detour_valid(&self, address: &str, relay: &str) -> bool {
         if self.detour(address).is_none() {
             return false;
         }
-        let (is_near, guides) = tokio::join!(self.is_near(address), self.guides(by, address));
-        if is_near {
+        let (is_direct, can_relay) = tokio::join!(self.is_directly_reachable(address), self.can_relay(relay, address));
+        if is_direct {
             tracing::info!(node = address, "node is directly reachable again");
         }
-        guides && !is_near && self.detour(address).is_some()
+        can_relay && !is_direct && self.detour(address).is_some()
     }
 }
 
 /// Searches for a detour to a node and monitors it until none is needed.
-async fn seek(ways: Weak<Ways>, address: String) {
-    while let Some(this) = ways.upgrade() {
-        let Some(by) = this.find(&address).await else {
-            this.known.lock().searches.insert(address, Some(Instant::now()));
+async fn maintain_detour(router: Weak<Router>, address: String) {
+    while let Some(this) = router.upgrade() {
+        let Some(relay) = this.establish_detour(&address).await else {
+            this.routes.lock().searches.insert(address, Some(Instant::now()));
             return;
         };
         drop(this);
         loop {
-            let Some(this) = ways.upgrade() else { return };
+            let Some(this) = router.upgrade() else { return };
             // Wake early if a detour fails, so that it is replaced immediately.
-            let _ = tokio::time::timeout(EVERY, this.left.notified()).await;
-            if !this.holds(&address, &by).await {
-                this.leave(&address, &by);
+            let _ = tokio::time::timeout(RECHECK_INTERVAL, this.detour_ended.notified()).await;
+            if !this.is_detour_valid(&address, &relay).await {
+                this.remove_detour(&address, &relay);
                 break;
             }
         }
@@ -354,15 +363,15 @@ async fn seek(ways: Weak<Ways>, address: String) {
 }
 
 /// Handles [`Service::Detours`], both as a relay and as the destination.
-struct Between {
+struct RelayHandler {
     direct: Arc<dyn Transport>,
-    own: Answerers,
+    own: RpcHandlers,
     sever: Box<dyn Fn(NodeId) + Send + Sync>,
 }
 
-impl Between {
-    async fn ask(&self, address: &str, question: &Question) -> Result<Bytes> {
-        self.direct.ask(address, Service::Detours, write(question, &[])?, SOON).await.map_err(Failure::error)
+impl RelayHandler {
+    async fn call_node(&self, address: &str, request: &RelayRequest) -> Result<Bytes> {
+        self.direct.call(address, Service::Detours, write(request, &[])?, PROBE_TIMEOUT).await.map_err(RpcError::error)
     }
 }
 
@@ -372,45 +381,45 @@ fn service(name: &str) -> Result<Service> {
 }
 
 #[dyn_async]
-impl Answerer for Between {
-    async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes> {
-        let (head, rest) = read(&question)?;
+impl RpcHandler for RelayHandler {
+    async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
+        let (head, rest) = read(&request)?;
         match head {
-            Question::Here => Ok(Bytes::new()),
-            Question::Reaches(address) => self.ask(&address, &Question::Here).await,
-            Question::Sever(address) => self.ask(&address, &Question::Severed(from)).await,
-            Question::Severed(node) => {
+            RelayRequest::Ping => Ok(Bytes::new()),
+            RelayRequest::Probe(address) => self.call_node(&address, &RelayRequest::Ping).await,
+            RelayRequest::Sever(address) => self.call_node(&address, &RelayRequest::Severed(from)).await,
+            RelayRequest::Severed(node) => {
                 (self.sever)(node);
                 Ok(Bytes::new())
             }
-            Question::To { address, service, within } => {
-                let question = write(&Question::For { from, service }, &rest)?;
-                match self.direct.ask(&address, Service::Detours, question, within).await {
-                    Ok(answer) => write(&Passed::Answer, &answer),
-                    Err(failure) => write(&Passed::failure(failure), &[]),
+            RelayRequest::Forward { address, service, within } => {
+                let request = write(&RelayRequest::Forwarded { from, service }, &rest)?;
+                match self.direct.call(&address, Service::Detours, request, within).await {
+                    Ok(response) => write(&RelayOutcome::Response, &response),
+                    Err(failure) => write(&RelayOutcome::failure(failure), &[]),
                 }
             }
-            Question::For { from, service: name } => {
+            RelayRequest::Forwarded { from, service: name } => {
                 let service = service(&name)?;
-                let answer = self.own.of(service)?.answer(from, rest).await?;
-                bounded(service, &answer).map(|()| answer)
+                let response = self.own.of(service)?.handle_call(from, rest).await?;
+                check_message_size(service, &response).map(|()| response)
             }
         }
     }
 
-    async fn converse(&self, from: NodeId, opening: Bytes, conversation: Conversation) -> Result<()> {
+    async fn handle_stream(&self, from: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
         let (head, rest) = read(&opening)?;
         match head {
-            Question::To { address, service, .. } => {
-                let opening = write(&Question::For { from, service }, &rest)?;
-                let onward = self.direct.converse(&address, Service::Detours, opening).await?;
-                carry(conversation, onward).await;
+            RelayRequest::Forward { address, service, .. } => {
+                let opening = write(&RelayRequest::Forwarded { from, service }, &rest)?;
+                let onward = self.direct.open_stream(&address, Service::Detours, opening).await?;
+                relay_stream(stream, onward).await;
                 Ok(())
             }
-            Question::For { from, service: name } => {
-                self.own.of(service(&name)?)?.converse(from, rest, conversation).await
+            RelayRequest::Forwarded { from, service: name } => {
+                self.own.of(service(&name)?)?.handle_stream(from, rest, stream).await
             }
-            Question::Here | Question::Reaches(_) | Question::Sever(_) | Question::Severed(_) => {
+            RelayRequest::Ping | RelayRequest::Probe(_) | RelayRequest::Sever(_) | RelayRequest::Severed(_) => {
                 Err(Error::new(ErrorKind::ProtocolViolation, "this relay request cannot open a stream"))
             }
         }
@@ -418,14 +427,14 @@ impl Answerer for Between {
 }
 
 /// Forwards both directions of a stream until the destination ends it or no receiver remains.
-async fn carry(asking: Conversation, onward: Conversation) {
+async fn relay_stream(client: RpcStream, onward: RpcStream) {
     // Completing this drops the sender, which tells the destination that no more input follows. It may keep responding.
-    let there = async move { hand_on(asking.incoming, &onward.outgoing).await };
-    let back = hand_on(onward.incoming, &asking.outgoing);
-    match select(pin!(there), pin!(back)).await {
+    let upstream = async move { forward_stream(client.incoming, &onward.outgoing).await };
+    let back = forward_stream(onward.incoming, &client.outgoing);
+    match select(pin!(upstream), pin!(back)).await {
         Either::Left((_, back)) => _ = back.await,
         Either::Right((true, _)) => {}
         // The client has stopped receiving, but may still be sending.
-        Either::Right((false, there)) => _ = there.await,
+        Either::Right((false, upstream)) => _ = upstream.await,
     }
 }

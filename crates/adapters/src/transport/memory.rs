@@ -3,10 +3,10 @@
 //! Invariant: as on a real network, a request that cannot be delivered is `Unreached`, and one whose response is cut
 //! off is `Lost`.
 
-use super::{hand_on, hold};
+use super::{forward_stream, run_stream_handler};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId};
-use atoll_ports::transport::{Answerers, Conversation, Failure, Service, Transport, bounded};
+use atoll_ports::transport::{RpcError, RpcHandlers, RpcStream, Service, Transport, check_message_size};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,20 +28,20 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    nodes: BTreeMap<String, Answerers>,
+    nodes: BTreeMap<String, RpcHandlers>,
     /// The cut links, as (from, to) addresses.
     cuts: BTreeSet<(String, String)>,
 }
 
 impl Network {
     /// Returns the transport of the node at an address. The node need not be listening.
-    pub fn of(&self, node: NodeId, address: &str) -> Arc<dyn Transport> {
-        Arc::new(Way { network: self.clone(), node, address: address.to_owned() })
+    pub fn transport(&self, node: NodeId, address: &str) -> Arc<dyn Transport> {
+        Arc::new(MemoryTransport { network: self.clone(), node, address: address.to_owned() })
     }
 
     /// Registers a node's handlers at an address.
-    pub fn listen(&self, address: &str, answerers: Answerers) {
-        self.0.state.lock().nodes.insert(address.to_owned(), answerers);
+    pub fn listen(&self, address: &str, handlers: RpcHandlers) {
+        self.0.state.lock().nodes.insert(address.to_owned(), handlers);
     }
 
     /// Simulates the death of the process at an address.
@@ -91,62 +91,62 @@ impl fmt::Debug for Network {
 }
 
 #[derive(Debug)]
-struct Way {
+struct MemoryTransport {
     network: Network,
     node: NodeId,
     address: String,
 }
 
-impl Way {
-    fn answerers(&self, address: &str) -> Result<Answerers, Failure> {
+impl MemoryTransport {
+    fn handlers_at(&self, address: &str) -> Result<RpcHandlers, RpcError> {
         let found = self.network.0.state.lock().nodes.get(address).cloned();
         let absent = || Error::new(ErrorKind::SiteUnavailable, format!("connection refused at {address}"));
-        let found = found.ok_or_else(|| Failure::Absent(absent()))?;
+        let found = found.ok_or_else(|| RpcError::ConnectionRefused(absent()))?;
         if self.network.is_open(&self.address, address) {
             Ok(found)
         } else {
-            Err(Failure::unreached(address, "the network is partitioned"))
+            Err(RpcError::unreachable(address, "the network is partitioned"))
         }
     }
 }
 
 #[dyn_async]
-impl Transport for Way {
-    async fn ask(&self, address: &str, service: Service, question: Bytes, within: Duration) -> Result<Bytes, Failure> {
-        bounded(service, &question).map_err(Failure::Unreached)?;
-        let answerer = self.answerers(address)?.of(service).cloned().map_err(Failure::Answered)?;
+impl Transport for MemoryTransport {
+    async fn call(&self, address: &str, service: Service, request: Bytes, within: Duration) -> Result<Bytes, RpcError> {
+        check_message_size(service, &request).map_err(RpcError::Unreachable)?;
+        let handler = self.handlers_at(address)?.of(service).cloned().map_err(RpcError::Remote)?;
         // Use a separate task, so that the handler continues if the caller is cancelled, as on a real network.
         let node = self.node;
-        let answering = tokio::spawn(async move { answerer.answer(node, question).await });
+        let handling = tokio::spawn(async move { handler.handle_call(node, request).await });
         tokio::select! {
-            answer = answering => match answer {
-                Ok(answer) => answer.and_then(|answer| bounded(service, &answer).map(|()| answer)).map_err(Failure::Answered),
-                Err(panic) => Err(Failure::lost(address, panic)),
+            response = handling => match response {
+                Ok(response) => response.and_then(|response| check_message_size(service, &response).map(|()| response)).map_err(RpcError::Remote),
+                Err(panic) => Err(RpcError::no_response(address, panic)),
             },
-            () = self.network.broken(&self.address, address) => Err(Failure::lost(address, "the network was partitioned")),
-            () = tokio::time::sleep(within) => Err(Failure::lost(address, format!("no response within {within:?}"))),
+            () = self.network.broken(&self.address, address) => Err(RpcError::no_response(address, "the network was partitioned")),
+            () = tokio::time::sleep(within) => Err(RpcError::no_response(address, format!("no response within {within:?}"))),
         }
     }
 
-    async fn converse(&self, address: &str, service: Service, opening: Bytes) -> Result<Conversation, Failure> {
-        bounded(service, &opening).map_err(Failure::Unreached)?;
-        let answerers = self.answerers(address)?;
-        let (here, mine) = Conversation::pair();
-        let (there, theirs) = Conversation::pair();
+    async fn open_stream(&self, address: &str, service: Service, opening: Bytes) -> Result<RpcStream, RpcError> {
+        check_message_size(service, &opening).map_err(RpcError::Unreachable)?;
+        let handlers = self.handlers_at(address)?;
+        let (here, client_side) = RpcStream::pair();
+        let (there, server_side) = RpcStream::pair();
         let carry = |from, to, back_to: &str| {
             let (network, me, other) = (self.network.clone(), self.address.clone(), address.to_owned());
-            let lost = Failure::lost(back_to, "the network was partitioned").error();
+            let lost = RpcError::no_response(back_to, "the network was partitioned").error();
             tokio::spawn(async move {
                 tokio::select! {
-                    _ = hand_on(from, &to) => {}
+                    _ = forward_stream(from, &to) => {}
                     () = network.broken(&me, &other) => drop(to.fail(lost).await),
                 }
             });
         };
-        carry(mine.incoming, theirs.outgoing, &self.address);
-        carry(theirs.incoming, mine.outgoing, address);
-        match answerers.of(service) {
-            Ok(answerer) => drop(tokio::spawn(hold(answerer.clone(), self.node, opening, there))),
+        carry(client_side.incoming, server_side.outgoing, &self.address);
+        carry(server_side.incoming, client_side.outgoing, address);
+        match handlers.of(service) {
+            Ok(handler) => drop(tokio::spawn(run_stream_handler(handler.clone(), self.node, opening, there))),
             Err(error) => drop(there.outgoing.fail(error).await),
         }
         Ok(here)

@@ -10,7 +10,7 @@ pub mod sockets;
 pub use event_loop::EventLoop;
 
 use atoll_model::{Error, NodeId};
-use atoll_ports::transport::{Answerer, Conversation, Incoming, Outgoing};
+use atoll_ports::transport::{Incoming, Outgoing, RpcHandler, RpcStream};
 use bytes::Bytes;
 use futures::FutureExt;
 use std::panic::AssertUnwindSafe;
@@ -18,18 +18,18 @@ use std::sync::Arc;
 
 /// Runs a stream handler to completion and sends any error to the client. A panic is sent as an error, so that it is
 /// not mistaken for a normal end.
-async fn hold(answerer: Arc<dyn Answerer>, from: NodeId, opening: Bytes, conversation: Conversation) {
-    let back = conversation.outgoing.clone();
+async fn run_stream_handler(handler: Arc<dyn RpcHandler>, from: NodeId, opening: Bytes, stream: RpcStream) {
+    let back = stream.outgoing.clone();
     // Unwind safety: the stream is dropped by the panic, and the handler is already shared with other callers.
-    let held = AssertUnwindSafe(answerer.converse(from, opening, conversation)).catch_unwind().await;
-    if let Err(error) = held.unwrap_or_else(|_| Err(Error::internal("stream handler panicked"))) {
+    let outcome = AssertUnwindSafe(handler.handle_stream(from, opening, stream)).catch_unwind().await;
+    if let Err(error) = outcome.unwrap_or_else(|_| Err(Error::internal("stream handler panicked"))) {
         // Ignore the error if the client has stopped receiving.
         let _ = back.fail(error).await;
     }
 }
 
 /// Forwards messages, including a final error, until the stream ends. Returns false if the receiver has closed.
-async fn hand_on(mut from: Incoming, to: &Outgoing) -> bool {
+async fn forward_stream(mut from: Incoming, to: &Outgoing) -> bool {
     loop {
         let message = tokio::select! {
             message = from.next() => message,

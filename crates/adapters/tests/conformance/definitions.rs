@@ -1,18 +1,18 @@
 //! Checks of creating, altering and purging the storage of replicas.
 
-use crate::world::{
-    TestResult, World, account, accounts, begin, column, count, everything, failure, index, insert, key, replica, rows,
-    table, text,
+use crate::fixture::{
+    Fixture, TestResult, account, accounts, begin, column, count, failure, full_scan, index, insert, key, replica,
+    rows, table, text,
 };
 use atoll_model::{ColumnId, ErrorKind, IndexId, Row, SqlType, Table, Value};
 use atoll_ports::site::{Isolation, Replica, ScanRequest};
 use std::sync::Arc;
 
-fn with(at: &Replica, table: Table) -> Replica {
+fn with_table(at: &Replica, table: Table) -> Replica {
     Replica { table: Arc::new(table), ..at.clone() }
 }
 
-pub async fn again_and_undone(world: &World) -> TestResult {
+pub async fn repeated_and_rolled_back_definitions(world: &Fixture) -> TestResult {
     let at = world.accounts(0).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;
     branch.define(&at, None).await?;
@@ -21,35 +21,35 @@ pub async fn again_and_undone(world: &World) -> TestResult {
 
     // Create a replica, roll that back, and create it again.
     let table = accounts();
-    let other = replica(&table, 0, world.here().id());
+    let other = replica(&table, 0, world.first_site().id());
     let branch = world.begin(Isolation::ReadCommitted).await?;
     let mark = branch.savepoint();
     branch.define(&other, None).await?;
     branch.apply(&other, vec![insert(1, "1@x", 1)]).await?;
     branch.rollback_to(mark);
     branch.define(&other, None).await?;
-    assert_eq!(count(&*branch, &other, everything(&other)).await?, 0);
+    assert_eq!(count(&*branch, &other, full_scan(&other)).await?, 0);
     branch.apply(&other, vec![insert(2, "2@x", 1)]).await?;
     branch.commit().await?;
     assert_eq!(world.rows(&other).await?, [account(2, "2@x", 1)]);
     Ok(())
 }
 
-pub async fn columns(world: &World) -> TestResult {
+pub async fn columns(world: &Fixture) -> TestResult {
     let at = world.accounts(2).await?;
     // Apply RENAME COLUMN, ADD COLUMN with a value for existing rows, DROP NOT NULL and DROP COLUMN in sequence.
     let mut changed = (*at.table).clone();
     changed.columns[1].name = "mail \"address\"".into();
-    let renamed = with(&at, changed.clone());
+    let renamed = with_table(&at, changed.clone());
     let mut added = column(4, "note", SqlType::Varchar(Some(20)), true);
     added.missing = text("it's \\ new");
     changed.columns.push(added);
     changed.columns.push(column(5, "since", SqlType::Date, false));
-    let extended = with(&at, changed.clone());
+    let extended = with_table(&at, changed.clone());
     changed.columns[3].not_null = false;
     changed.columns.retain(|c| c.id != ColumnId(3));
     changed.name = "customers".into();
-    let last = with(&at, changed);
+    let last = with_table(&at, changed);
 
     let mut before = at.table.clone();
     for step in [&renamed, &extended, &last] {
@@ -58,7 +58,7 @@ pub async fn columns(world: &World) -> TestResult {
         branch.rollback();
         let branch = world.begin(Isolation::ReadCommitted).await?;
         branch.define(step, Some(&before)).await?;
-        assert_eq!(count(&*branch, step, everything(step)).await?, 2);
+        assert_eq!(count(&*branch, step, full_scan(step)).await?, 2);
         branch.commit().await?;
         before = step.table.clone();
     }
@@ -70,16 +70,16 @@ pub async fn columns(world: &World) -> TestResult {
     Ok(())
 }
 
-pub async fn indexes(world: &World) -> TestResult {
+pub async fn indexes(world: &Fixture) -> TestResult {
     let at = world.accounts(5).await?;
     world.write(&at, vec![insert(6, "6@x", 7)]).await?;
     let mut changed = (*at.table).clone();
     changed.indexes.push(index(2, "accounts_balance", &[3, 1], false));
-    let indexed = with(&at, changed.clone());
+    let indexed = with_table(&at, changed.clone());
     let branch = world.begin(Isolation::ReadCommitted).await?;
     branch.define(&indexed, Some(&at.table)).await?;
     branch.build_index(&indexed, IndexId(2)).await?;
-    let by_balance = ScanRequest { columns: vec![0], index: Some(IndexId(2)), ..everything(&at) };
+    let by_balance = ScanRequest { columns: vec![0], index: Some(IndexId(2)), ..full_scan(&at) };
     let ids = |rows: Vec<Row>| rows.iter().map(|row| row[0].as_i64()).collect::<Vec<_>>();
     let order = [6, 1, 2, 3, 4, 5].map(Some);
     assert_eq!(ids(rows(&*branch, &indexed, by_balance.clone()).await?), order);
@@ -91,21 +91,24 @@ pub async fn indexes(world: &World) -> TestResult {
 
     // The existing rows violate a new unique index.
     changed.indexes.push(index(3, "accounts_balance_key", &[3], true));
-    let unique = with(&at, changed.clone());
+    let unique = with_table(&at, changed.clone());
     let branch = world.begin(Isolation::ReadCommitted).await?;
     branch.define(&unique, Some(&indexed.table)).await?;
-    let clash = branch.build_index(&unique, IndexId(3)).await.expect_err("five rows have the same balance");
-    assert_eq!((clash.kind(), clash.constraint_name()), (ErrorKind::UniqueViolation, Some("accounts_balance_key")));
-    assert_eq!(clash.message(), "could not create unique index \"accounts_balance_key\"");
-    assert_eq!(clash.detail_text(), Some("Key (balance)=(100) is duplicated."));
+    let violation = branch.build_index(&unique, IndexId(3)).await.expect_err("five rows have the same balance");
+    assert_eq!(
+        (violation.kind(), violation.constraint_name()),
+        (ErrorKind::UniqueViolation, Some("accounts_balance_key"))
+    );
+    assert_eq!(violation.message(), "could not create unique index \"accounts_balance_key\"");
+    assert_eq!(violation.detail_text(), Some("Key (balance)=(100) is duplicated."));
     branch.rollback();
 
     // Dropping an index removes its constraint.
     changed.indexes.retain(|i| i.id == IndexId(2));
-    let dropped = with(&at, changed);
+    let dropped = with_table(&at, changed);
     let branch = world.begin(Isolation::ReadCommitted).await?;
     branch.define(&dropped, Some(&indexed.table)).await?;
-    let branch = if world.traits.drops_at_once {
+    let branch = if world.capabilities.drops_at_once {
         branch
     } else {
         branch.commit().await?;
@@ -117,7 +120,7 @@ pub async fn indexes(world: &World) -> TestResult {
 }
 
 /// Checks that purging a replica is idempotent and does not affect another replica.
-pub async fn purging(world: &World) -> TestResult {
+pub async fn purging(world: &Fixture) -> TestResult {
     let at = world.accounts(2).await?;
     let [here, there] = &world.sites;
     let copy = replica(&at.table, 0, there.id());
@@ -136,17 +139,17 @@ pub async fn purging(world: &World) -> TestResult {
 }
 
 /// Checks that an engine either supports a column type or rejects it with a reason.
-pub async fn what_cannot_be_held(world: &World) -> TestResult {
+pub async fn unsupported_column_types(world: &Fixture) -> TestResult {
     let nested = SqlType::Array(Box::new(SqlType::Array(Box::new(SqlType::Int4))));
     for ty in [SqlType::Interval, nested] {
         let columns = vec![column(1, "id", SqlType::Int4, true), column(2, "x", ty.clone(), false)];
-        let at = replica(&Arc::new(table("odd", columns, 1, vec![])), 0, world.here().id());
+        let at = replica(&Arc::new(table("odd", columns, 1, vec![])), 0, world.first_site().id());
         let branch = world.begin(Isolation::ReadCommitted).await?;
         if let Err(error) = branch.define(&at, None).await {
             assert_eq!(error.kind(), ErrorKind::NotSupported, "{ty}");
             assert!(error.message().contains("column \"x\"") && error.detail_text().is_some(), "{error:?}");
-            let refused = [ErrorKind::NotSupported, ErrorKind::InFailedTransaction];
-            assert!(failure(branch.commit().await).is_none_or(|kind| refused.contains(&kind)));
+            let allowed_kinds = [ErrorKind::NotSupported, ErrorKind::InFailedTransaction];
+            assert!(failure(branch.commit().await).is_none_or(|kind| allowed_kinds.contains(&kind)));
         }
     }
     Ok(())

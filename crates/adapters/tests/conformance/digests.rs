@@ -1,10 +1,10 @@
 //! Checks that equal rows have equal digests on every engine, that any change alters the digest, and that an unmodified
 //! replica has no drift.
 
-use crate::maria::Maria;
-use crate::world::{
-    TestResult, World, account, begin, column, index, insert, key, mysql, replica, table, text, update,
+use crate::fixture::{
+    Fixture, TestResult, account, begin, column, index, insert, key, mysql, replica, table, text, update,
 };
+use crate::maria::Maria;
 use atoll_model::{Row, SqlType, Table, Value};
 use atoll_ports::digest::{Digest, write_canonical};
 use atoll_ports::site::{Isolation, KeyRange, Replica, RowChange};
@@ -22,7 +22,7 @@ fn digest_of(table: &Table, rows: &[Row]) -> Digest {
     digest
 }
 
-async fn digest_at(world: &World, at: &Replica, range: &KeyRange) -> Result<Digest, atoll_model::Error> {
+async fn digest_at(world: &Fixture, at: &Replica, range: &KeyRange) -> Result<Digest, atoll_model::Error> {
     world.begin(Isolation::RepeatableRead).await?.digest(at, range).await
 }
 
@@ -49,8 +49,8 @@ fn texts() -> Vec<Value> {
 }
 
 fn numbers(scale: i8, precision: u32) -> Vec<Value> {
-    let most = 10i128.pow(precision) - 1;
-    [0, 1, -1, 10, 150, -150, 100, most, -most].map(|n| Value::Numeric(n, scale)).to_vec()
+    let max = 10i128.pow(precision) - 1;
+    [0, 1, -1, 10, 150, -150, 100, max, -max].map(|n| Value::Numeric(n, scale)).to_vec()
 }
 
 /// Returns sample values of every storable type, including those that engines tend to format differently.
@@ -122,8 +122,8 @@ fn samples(special_floats: bool) -> Vec<(SqlType, Vec<Value>)> {
 
 /// Checks one table for each type, so that an unsupported type does not prevent the site from computing the others, and
 /// one table with all types.
-pub async fn of_every_type(world: &World) -> TestResult {
-    let samples = samples(world.traits.special_floats);
+pub async fn digest_of_every_type(world: &Fixture) -> TestResult {
+    let samples = samples(world.capabilities.special_floats);
     for (ty, values) in &samples {
         let columns = vec![column(1, "id", SqlType::Int4, true), column(2, "v", ty.clone(), false)];
         let at = world.create(&Arc::new(table("one type", columns, 1, vec![]))).await?;
@@ -163,7 +163,7 @@ pub async fn of_every_type(world: &World) -> TestResult {
 }
 
 /// Checks that the digest detects single-byte changes, and distinguishes NULL, empty strings and column boundaries.
-pub async fn small_changes(world: &World) -> TestResult {
+pub async fn small_changes(world: &Fixture) -> TestResult {
     let columns = vec![
         column(1, "id", SqlType::Int4, true),
         column(2, "a", SqlType::Text, false),
@@ -189,7 +189,7 @@ pub async fn small_changes(world: &World) -> TestResult {
     for (n, row) in all.iter().enumerate() {
         if n > 0 {
             let branch = world.begin(Isolation::ReadCommitted).await?;
-            crate::world::lock(&*branch, &at, 1).await?;
+            crate::fixture::lock(&*branch, &at, 1).await?;
             branch.apply(&at, vec![update(all[n - 1].clone(), row.clone())]).await?;
             branch.commit().await?;
         }
@@ -201,7 +201,7 @@ pub async fn small_changes(world: &World) -> TestResult {
 }
 
 /// Checks that the digests of ranges add up, and that they reflect the branch's snapshot.
-pub async fn of_parts(world: &World) -> TestResult {
+pub async fn range_digests_add_up(world: &Fixture) -> TestResult {
     let at = world.accounts(50).await?;
     let part = |lower, upper| KeyRange { lower, upper };
     let parts = [
@@ -232,7 +232,7 @@ pub async fn of_parts(world: &World) -> TestResult {
 }
 
 /// Checks a table with every kind of index and constraint that is created at a site.
-pub async fn no_drift(world: &World) -> TestResult {
+pub async fn no_drift(world: &Fixture) -> TestResult {
     let columns = vec![
         column(1, "a", SqlType::Text, true),
         column(2, "b", SqlType::Int8, true),
@@ -249,7 +249,7 @@ pub async fn no_drift(world: &World) -> TestResult {
 
 /// If a row's canonical text exceeds the server's packet size, Atoll computes the digest itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rows_too_large_for_the_server() -> TestResult {
+async fn digests_rows_too_large_for_the_server() -> TestResult {
     let server = Maria::start_with(&["max_allowed_packet=1M"]).await?;
     let site = mysql(1, &server.url(&server.database().await?), &[])?;
     let columns = vec![column(1, "id", SqlType::Int4, true), column(2, "b", SqlType::Bytea, false)];

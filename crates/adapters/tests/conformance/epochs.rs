@@ -1,10 +1,10 @@
 //! Tests of features specific to embedded sites: preparing node metadata with a transaction, and fencing by coordinator
 //! epoch.
 
-use crate::world::{TestResult, accounts, begin, everything, failure, insert, replica, rows};
+use crate::fixture::{TestResult, accounts, begin, failure, full_scan, insert, replica, rows};
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_model::{ErrorKind, Result, SiteId};
-use atoll_ports::site::{Branch, Finished, Isolation, Meta, ParticipantId, PreparedName};
+use atoll_ports::site::{Branch, FinishOutcome, Isolation, Meta, ParticipantId, PreparedName};
 use atoll_storage::{Store, StoreOptions};
 use std::path::Path;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ fn meta(branch: &dyn Branch) -> std::result::Result<&dyn Meta, &'static str> {
 }
 
 #[tokio::test]
-async fn the_next_coordinator_finishes_what_is_in_doubt() -> TestResult {
+async fn next_coordinator_finishes_in_doubt_transactions() -> TestResult {
     let dir = tempfile::tempdir()?;
     let at = replica(&accounts(), 0, SiteId(1));
     let name = PreparedName::new("atoll_test:1")?;
     let engine = open(dir.path())?;
     engine.admit(1).await?;
-    let first = engine.site_in(SiteId(1), 1)?;
+    let first = engine.site_for_epoch(SiteId(1), 1)?;
     let branch = begin(&first, Isolation::ReadCommitted).await?;
     branch.apply(&at, vec![insert(1, "1@x", 1)]).await?;
     meta(&*branch)?.put(b"own", Some(b"value".to_vec()));
@@ -39,16 +39,16 @@ async fn the_next_coordinator_finishes_what_is_in_doubt() -> TestResult {
     drop((branch, late, first, engine));
 
     let engine = open(dir.path())?;
-    let second = engine.site_in(SiteId(1), 2)?;
+    let second = engine.site_for_epoch(SiteId(1), 2)?;
     let prepared = second.prepared().await?;
     assert!(prepared.len() == 1 && prepared[0].name == name && prepared[0].since > Some(0), "{prepared:?}");
     let branch = begin(&second, Isolation::ReadCommitted).await?;
     assert_eq!(failure(branch.apply(&at, vec![insert(1, "2@x", 1)]).await), Some(ErrorKind::LockTimeout));
     assert!(meta(&*branch)?.get(b"own")?.is_none());
     drop(branch);
-    assert_eq!(second.finish(&name, true).await?, Finished::Now);
+    assert_eq!(second.finish(&name, true).await?, FinishOutcome::Now);
     let branch = begin(&second, Isolation::ReadCommitted).await?;
-    assert_eq!(rows(&*branch, &at, everything(&at)).await?.len(), 1);
+    assert_eq!(rows(&*branch, &at, full_scan(&at)).await?.len(), 1);
     assert_eq!(meta(&*branch)?.get(b"own")?.as_deref(), Some(b"value".as_slice()));
     assert_eq!(second.statistics(at.fragment).rows, 1);
     Ok(())

@@ -1,13 +1,13 @@
 //! Engine-independent checks of faults at an external database: nothing hangs, nothing is partially applied, and errors
 //! state the cause. `faults_postgres` and `faults_mysql` run them on their servers.
 
-use crate::world::{
-    LOCK_TIMEOUT, TestResult, account, accounts, begin, column, count, definition, everything, failure, insert, key,
+use crate::fixture::{
+    LOCK_TIMEOUT, TestResult, account, accounts, begin, column, count, definition, failure, full_scan, insert, key,
     lock, replica, rows, set, table,
 };
-use atoll_adapters::site::{examine, open_database};
+use atoll_adapters::site::{check_tls_files, open_database};
 use atoll_model::{ErrorKind, FragmentId, Outcome, SiteEngine, SiteId, SqlType, Value};
-use atoll_ports::site::{Branch, BranchOptions, Finished, Isolation, PreparedName, Replica, Site};
+use atoll_ports::site::{Branch, BranchOptions, FinishOutcome, Isolation, PreparedName, Replica, Site};
 use futures::{StreamExt as _, TryStreamExt as _};
 use std::io;
 use std::net::SocketAddr;
@@ -17,14 +17,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 
-pub type Outcomes<T> = Result<T, Box<dyn std::error::Error>>;
+pub type CheckResult<T> = Result<T, Box<dyn std::error::Error>>;
 
-pub async fn made(site: &Arc<dyn Site>, count: i32) -> atoll_model::Result<Replica> {
-    made_of(site, count, "x").await
+pub async fn create_accounts(site: &Arc<dyn Site>, count: i32) -> atoll_model::Result<Replica> {
+    create_accounts_with_domain(site, count, "x").await
 }
 
-/// Like `made`, but with the given email domain, which determines the row size.
-pub async fn made_of(site: &Arc<dyn Site>, count: i32, domain: &str) -> atoll_model::Result<Replica> {
+/// Like `create_accounts`, but with the given email domain, which determines the row size.
+pub async fn create_accounts_with_domain(
+    site: &Arc<dyn Site>,
+    count: i32,
+    domain: &str,
+) -> atoll_model::Result<Replica> {
     let at = replica(&accounts(), 0, site.id());
     let branch = begin(site, Isolation::ReadCommitted).await?;
     branch.define(&at, None).await?;
@@ -33,14 +37,14 @@ pub async fn made_of(site: &Arc<dyn Site>, count: i32, domain: &str) -> atoll_mo
     Ok(at)
 }
 
-pub async fn reads(site: &Arc<dyn Site>, at: &Replica) -> atoll_model::Result<bool> {
+pub async fn read_first_account(site: &Arc<dyn Site>, at: &Replica) -> atoll_model::Result<bool> {
     Ok(begin(site, Isolation::ReadCommitted).await?.get(at, &key(1)).await?.is_some())
 }
 
 /// Waits until the site is available again.
-pub async fn back(site: &Arc<dyn Site>, at: &Replica) -> TestResult {
+pub async fn wait_until_available(site: &Arc<dyn Site>, at: &Replica) -> TestResult {
     let deadline = Instant::now() + Duration::from_secs(20);
-    while let Err(error) = reads(site, at).await {
+    while let Err(error) = read_first_account(site, at).await {
         assert_eq!(error.kind(), ErrorKind::SiteUnavailable);
         if Instant::now() > deadline {
             return Err(error.into());
@@ -52,46 +56,46 @@ pub async fn back(site: &Arc<dyn Site>, at: &Replica) -> TestResult {
 
 /// Checks that every operation on a branch reports a site crash, because a statement's scans share the branch and the
 /// client may see any of their errors.
-pub async fn all_hear_of_a_crash(site: &Arc<dyn Site>, crash: impl FnOnce()) -> TestResult {
+pub async fn all_operations_report_crash(site: &Arc<dyn Site>, crash: impl FnOnce()) -> TestResult {
     // More data than the two pages that a scan buffers.
-    let at = made_of(site, 50_000, &"x".repeat(400)).await?;
+    let at = create_accounts_with_domain(site, 50_000, &"x".repeat(400)).await?;
     let mut readers = vec![];
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead] {
         let reader = begin(site, isolation).await?;
-        let mut scan = reader.scan(&at, everything(&at))?;
+        let mut scan = reader.scan(&at, full_scan(&at))?;
         scan.next().await.ok_or("rows")??;
         readers.push((isolation, reader, scan));
     }
     crash();
     for (isolation, reader, scan) in readers {
-        let told = [
+        let errors = [
             failure(scan.try_collect::<Vec<_>>().await),
-            failure(rows(&*reader, &at, everything(&at)).await),
+            failure(rows(&*reader, &at, full_scan(&at)).await),
             failure(reader.get(&at, &key(1)).await),
             failure(reader.commit().await),
         ];
-        assert_eq!(told, [Some(ErrorKind::SiteUnavailable); 4], "{isolation:?}");
+        assert_eq!(errors, [Some(ErrorKind::SiteUnavailable); 4], "{isolation:?}");
     }
     Ok(())
 }
 
 /// Checks that an unreachable site fails quickly with the cause, and does not reveal the password `wrong-one`.
-pub async fn wrong_address(site: &Arc<dyn Site>, says: &str) {
+pub async fn wrong_address(site: &Arc<dyn Site>, expected_text: &str) {
     let at = replica(&accounts(), 0, site.id());
     // The first attempt detects the failure, and later ones get the recorded error.
     for _ in 0..3 {
         let began = Instant::now();
-        let error = reads(site, &at).await.expect_err(says);
+        let error = read_first_account(site, &at).await.expect_err(expected_text);
         assert_eq!(error.kind(), ErrorKind::SiteUnavailable, "{error:?}");
         assert!(error.message().contains("site \"site1\" is unavailable"), "{error}");
-        assert!(error.message().contains(says), "{error}");
+        assert!(error.message().contains(expected_text), "{error}");
         assert!(!format!("{error:?} {site:?}").contains("wrong-one"), "the error reveals the password: {error:?}");
         assert!(began.elapsed() < Duration::from_secs(2));
     }
 }
 
 /// Checks that only the first request waits for an unresponsive host, and only until the timeout.
-pub async fn silent_host(
+pub async fn unresponsive_host(
     open: impl FnOnce(SocketAddr, &[(&str, &str)]) -> atoll_model::Result<Arc<dyn Site>>,
 ) -> TestResult {
     let silent = TcpListener::bind("127.0.0.1:0").await?;
@@ -99,7 +103,7 @@ pub async fn silent_host(
     let at = replica(&accounts(), 0, SiteId(1));
     for limit in [1000, 50, 50] {
         let began = Instant::now();
-        assert_eq!(failure(reads(&site, &at).await), Some(ErrorKind::SiteUnavailable));
+        assert_eq!(failure(read_first_account(&site, &at).await), Some(ErrorKind::SiteUnavailable));
         assert!(began.elapsed() < Duration::from_millis(limit), "{:?}", began.elapsed());
     }
     Ok(())
@@ -113,14 +117,14 @@ pub async fn crash_in_the_middle<S>(
     start_again: impl AsyncFnOnce(&mut S) -> io::Result<()>,
 ) -> TestResult {
     // More data than the two pages that a scan buffers.
-    let at = made_of(site, 50_000, &"x".repeat(400)).await?;
+    let at = create_accounts_with_domain(site, 50_000, &"x".repeat(400)).await?;
     let gid = PreparedName::new("atoll_crash:1")?;
     let prepared = begin(site, Isolation::ReadCommitted).await?;
     prepared.apply(&at, vec![insert(-1, "prepared", 1)]).await?;
     prepared.prepare(&gid).await?;
 
     let reader = begin(site, Isolation::ReadCommitted).await?;
-    let mut scan = reader.scan(&at, everything(&at))?;
+    let mut scan = reader.scan(&at, full_scan(&at))?;
     scan.next().await.ok_or("rows")??;
     let writer = begin(site, Isolation::ReadCommitted).await?;
     writer.apply(&at, vec![insert(-2, "lost", 1)]).await?;
@@ -139,7 +143,7 @@ pub async fn crash_in_the_middle<S>(
     assert!(lost.outcome() == Outcome::Indeterminate || lost.kind() == ErrorKind::SiteUnavailable, "{lost:?}");
     let began = Instant::now();
     for _ in 0..5 {
-        assert_eq!(failure(reads(site, &at).await), Some(ErrorKind::SiteUnavailable));
+        assert_eq!(failure(read_first_account(site, &at).await), Some(ErrorKind::SiteUnavailable));
         assert_eq!(failure(site.in_doubt().await), Some(ErrorKind::SiteUnavailable));
         assert_eq!(failure(site.finish(&gid, true).await), Some(ErrorKind::SiteUnavailable));
         assert_eq!(failure(site.purge(FragmentId(1)).await), Some(ErrorKind::SiteUnavailable));
@@ -147,7 +151,7 @@ pub async fn crash_in_the_middle<S>(
     assert!(began.elapsed() < Duration::from_secs(3));
 
     start_again(server).await?;
-    back(site, &at).await?;
+    wait_until_available(site, &at).await?;
     // The prepared transaction and its locks have survived.
     let deadline = Instant::now() + Duration::from_secs(10);
     let found = loop {
@@ -160,22 +164,22 @@ pub async fn crash_in_the_middle<S>(
     let other = begin(site, Isolation::ReadCommitted).await?;
     assert!(other.apply(&at, vec![insert(-1, "other", 1)]).await.is_err());
     other.rollback();
-    assert_eq!(site.finish(&gid, true).await?, Finished::Now);
+    assert_eq!(site.finish(&gid, true).await?, FinishOutcome::Now);
     let reader = begin(site, Isolation::ReadCommitted).await?;
-    assert_eq!(count(&*reader, &at, everything(&at)).await?, 50_001);
+    assert_eq!(count(&*reader, &at, full_scan(&at)).await?, 50_001);
     assert_eq!(reader.get(&at, &key(-2)).await?, None);
     Ok(())
 }
 
 /// Takes both connections of a pool of two with a `pool_timeout` of 100 ms, and checks that a third branch is rejected.
-pub async fn exhaust_pool(site: &Arc<dyn Site>, at: &Replica) -> Outcomes<[Arc<dyn Branch>; 2]> {
+pub async fn exhaust_pool(site: &Arc<dyn Site>, at: &Replica) -> CheckResult<[Arc<dyn Branch>; 2]> {
     let (a, b) = (begin(site, Isolation::ReadCommitted).await?, begin(site, Isolation::ReadCommitted).await?);
     lock(&*a, at, 1).await?;
     lock(&*b, at, 2).await?;
     let began = Instant::now();
-    let refused = reads(site, at).await.expect_err("both connections are in use");
-    assert_eq!(refused.kind(), ErrorKind::TooManyConnections);
-    assert!(refused.message().contains("all 2 connections to site \"site1\""), "{refused}");
+    let rejected = read_first_account(site, at).await.expect_err("both connections are in use");
+    assert_eq!(rejected.kind(), ErrorKind::TooManyConnections);
+    assert!(rejected.message().contains("all 2 connections to site \"site1\""), "{rejected}");
     assert!((100..2000).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
     // Control requests do not wait for the main pool.
     assert!(site.in_doubt().await?.is_empty());
@@ -183,32 +187,35 @@ pub async fn exhaust_pool(site: &Arc<dyn Site>, at: &Replica) -> Outcomes<[Arc<d
 }
 
 /// Runs many branches in sequence and ends them in different ways. Returns how many failed to get their lock.
-pub async fn end_in_every_way(site: &Arc<dyn Site>, at: &Replica) -> Outcomes<usize> {
-    let mut refused = 0;
+pub async fn end_branches_in_every_way(site: &Arc<dyn Site>, at: &Replica) -> CheckResult<usize> {
+    let mut rejected = 0;
     for n in 0..50 {
         let branch = begin(site, Isolation::ReadCommitted).await?;
         match n % 5 {
-            0 => refused += usize::from(lock(&*branch, at, 1).await.is_err()),
+            0 => rejected += usize::from(lock(&*branch, at, 1).await.is_err()),
             1 => drop(branch.apply(at, vec![insert(1, "taken", 1)]).await),
             2 => branch.commit().await.map(|_| ())?,
-            3 => drop(branch.scan(at, everything(at))?.next().await),
+            3 => drop(branch.scan(at, full_scan(at))?.next().await),
             _ => drop(tokio::time::timeout(Duration::ZERO, branch.get(at, &key(1))).await),
         }
     }
-    Ok(refused)
+    Ok(rejected)
 }
 
 /// Checks that an abandoned statement is cancelled at the site and releases its locks.
-pub async fn statements_given_up(site: &Arc<dyn Site>, waits: impl AsyncFn() -> Outcomes<i64>) -> TestResult {
-    let at = made(site, 3).await?;
+pub async fn abandoned_statement_is_cancelled(
+    site: &Arc<dyn Site>,
+    waits: impl AsyncFn() -> CheckResult<i64>,
+) -> TestResult {
+    let at = create_accounts(site, 3).await?;
     let holder = begin(site, Isolation::ReadCommitted).await?;
     lock(&*holder, &at, 1).await?;
-    let patient = BranchOptions { lock_timeout: Duration::from_secs(60), ..BranchOptions::default() };
-    let waiting = site.begin(patient).await?;
+    let long_timeout = BranchOptions { lock_timeout: Duration::from_secs(60), ..BranchOptions::default() };
+    let waiting = site.begin(long_timeout).await?;
     lock(&*waiting, &at, 2).await?;
     assert!(tokio::time::timeout(LOCK_TIMEOUT, lock(&*waiting, &at, 1)).await.is_err());
     waiting.rollback();
-    let next = site.begin(patient).await?;
+    let next = site.begin(long_timeout).await?;
     tokio::time::timeout(Duration::from_secs(5), lock(&*next, &at, 2)).await??;
     next.rollback();
     drop(waiting);
@@ -223,15 +230,15 @@ pub async fn statements_given_up(site: &Arc<dyn Site>, waits: impl AsyncFn() -> 
 /// Checks that a commit whose acknowledgement is lost has an unknown outcome.
 pub async fn lost_during_commit(
     [commit, prepare]: [&'static str; 2],
-    behind_proxy: impl AsyncFn(&'static str) -> Outcomes<(Arc<dyn Site>, Arc<AtomicBool>)>,
+    behind_proxy: impl AsyncFn(&'static str) -> CheckResult<(Arc<dyn Site>, Arc<AtomicBool>)>,
 ) -> TestResult {
     let lost_while = async |command| {
         let (site, armed) = behind_proxy(command).await?;
-        let at = made(&site, 1).await?;
+        let at = create_accounts(&site, 1).await?;
         let branch = begin(&site, Isolation::ReadCommitted).await?;
         branch.apply(&at, vec![insert(100, "100@x", 1)]).await?;
         armed.store(true, Ordering::Relaxed);
-        Outcomes::Ok((branch, site))
+        CheckResult::Ok((branch, site))
     };
     let (branch, _) = lost_while(commit).await?;
     let error = branch.commit().await.expect_err("the response is lost");
@@ -268,7 +275,7 @@ pub async fn unreadable_value(site: &Arc<dyn Site>, at: &Replica, kind: ErrorKin
     let branch = begin(site, Isolation::ReadCommitted).await?;
     branch.define(at, None).await?;
     let mark = branch.savepoint();
-    assert_eq!(failure(rows(&*branch, at, everything(at)).await), Some(kind), "{case}");
+    assert_eq!(failure(rows(&*branch, at, full_scan(at)).await), Some(kind), "{case}");
     branch.rollback_to(mark);
     assert_eq!(failure(branch.get(at, &key(2)).await), Some(kind), "{case}");
     branch.rollback_to(mark);
@@ -277,20 +284,20 @@ pub async fn unreadable_value(site: &Arc<dyn Site>, at: &Replica, kind: ErrorKin
 }
 
 /// Returns the error kind and detail if the table cannot be adopted.
-pub async fn refusal(site: &Arc<dyn Site>, at: &Replica) -> atoll_model::Result<Option<(ErrorKind, String)>> {
+pub async fn adoption_error(site: &Arc<dyn Site>, at: &Replica) -> atoll_model::Result<Option<(ErrorKind, String)>> {
     let error = begin(site, Isolation::ReadCommitted).await?.define(at, None).await.err();
     Ok(error.and_then(|e| Some((e.kind(), e.detail_text()?.to_owned()))))
 }
 
 /// Checks that a site is down until its root certificate file exists. CREATE SITE reports the missing file, but opening
 /// the site still succeeds.
-pub async fn authority_that_comes_later(engine: SiteEngine, url: &str, authority: &Path, named: &Path) -> TestResult {
+pub async fn missing_root_certificate(engine: SiteEngine, url: &str, authority: &Path, named: &Path) -> TestResult {
     std::fs::remove_file(named)?;
     let file = named.display().to_string();
     let definition = definition(engine, 1, url, &[]);
-    let refused = examine(&definition).expect_err("the file does not exist");
-    assert_eq!(refused.kind(), ErrorKind::InvalidParameterValue);
-    assert!(refused.message().contains(&file), "{refused}");
+    let rejected = check_tls_files(&definition).expect_err("the file does not exist");
+    assert_eq!(rejected.kind(), ErrorKind::InvalidParameterValue);
+    assert!(rejected.message().contains(&file), "{rejected}");
     let site = open_database(&definition, None)?;
     let error = site.in_doubt().await.expect_err("the file does not exist");
     assert_eq!(error.kind(), ErrorKind::SiteUnavailable);
@@ -305,12 +312,12 @@ pub async fn authority_that_comes_later(engine: SiteEngine, url: &str, authority
 }
 
 /// Checks that two Atoll databases that share an external database do not take over each other's tables.
-pub async fn tables_of_another(
+pub async fn foreign_tables_are_not_taken_over(
     site: &Arc<dyn Site>,
     other: &Arc<dyn Site>,
-    key_in: impl AsyncFn(&str) -> Outcomes<i64>,
+    key_in: impl AsyncFn(&str) -> CheckResult<i64>,
 ) -> TestResult {
-    let at = made(site, 1).await?;
+    let at = create_accounts(site, 1).await?;
     let branch = begin(site, Isolation::ReadCommitted).await?;
     assert_eq!(failure(branch.define(&at, None).await), Some(ErrorKind::DuplicateTable));
     branch.rollback();
@@ -321,22 +328,22 @@ pub async fn tables_of_another(
     assert_eq!(key_in(&format!("f{}", at.fragment)).await?, 7);
     other.purge(at.fragment).await?;
     assert!(
-        reads(site, &at).await.is_ok_and(|found| !found),
+        read_first_account(site, &at).await.is_ok_and(|found| !found),
         "the table should still exist, without a row for this key"
     );
     Ok(())
 }
 
 /// Checks that connections that break while idle are not reused.
-pub async fn broken_connections(site: &Arc<dyn Site>, kill_all: impl AsyncFn() -> Outcomes<i64>) -> TestResult {
-    let at = made(site, 3).await?;
+pub async fn broken_connections(site: &Arc<dyn Site>, kill_all: impl AsyncFn() -> CheckResult<i64>) -> TestResult {
+    let at = create_accounts(site, 3).await?;
     let kill = async || {
         assert!(kill_all().await? > 0);
         tokio::time::sleep(Duration::from_millis(50)).await;
         TestResult::Ok(())
     };
     for _ in 0..5 {
-        assert!(reads(site, &at).await?);
+        assert!(read_first_account(site, &at).await?);
         kill().await?;
     }
     // A connection that breaks during a transaction fails it.

@@ -1,17 +1,18 @@
 //! Tests of network faults at a MariaDB or MySQL server, and of objects that its non-transactional DDL leaves behind.
 
-use crate::cut::{cutting_proxy, ends_at_mariadb};
 use crate::faults::{
-    self, OTHER_AUTHORITY, Outcomes, adopted, all_hear_of_a_crash, authority_that_comes_later, made, reads,
+    self, CheckResult, OTHER_AUTHORITY, adopted, all_operations_report_crash, create_accounts,
+    missing_root_certificate, read_first_account,
 };
-use crate::maria::Maria;
-use crate::world::{
-    TestResult, account, accounts, begin, count, everything, failure, index, insert, key, lock, mysql, replica, rows,
+use crate::fixture::{
+    TestResult, account, accounts, begin, count, failure, full_scan, index, insert, key, lock, mysql, replica, rows,
     set,
 };
+use crate::maria::Maria;
+use crate::proxy::{cutting_proxy, is_mariadb_response_complete};
 use atoll_e2e::mariadb::MariaDb;
 use atoll_model::{ErrorKind, IndexId, Outcome, SiteEngine, SqlType, Value};
-use atoll_ports::site::{Finished, Isolation, PreparedName, Replica, RowChange, Site};
+use atoll_ports::site::{FinishOutcome, Isolation, PreparedName, Replica, RowChange, Site};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,27 +24,27 @@ const CONNECTIONS: &str =
     "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE ID <> CONNECTION_ID() AND USER = 'app'";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_addresses() -> TestResult {
+async fn reports_connection_errors() -> TestResult {
     let server = Maria::start().await?;
     let closed = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
-    for (url, says) in [
+    for (url, expected_text) in [
         (server.url("app").replace("s3cret", "wrong-one"), "Access denied for user 'app'"),
         (server.url("nowhere"), "Unknown database 'nowhere'"),
         (format!("mysql://app:wrong-one@{closed}/d"), "refused"),
         (format!("{}?sslmode=require", server.url("app")), "TLS"),
     ] {
-        faults::wrong_address(&mysql(1, &url, &[])?, says).await;
+        faults::wrong_address(&mysql(1, &url, &[])?, expected_text).await;
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn silent_host() -> TestResult {
-    faults::silent_host(|address, options| mysql(1, &format!("mysql://app@{address}/d"), options)).await
+async fn unresponsive_host_times_out_once() -> TestResult {
+    faults::unresponsive_host(|address, options| mysql(1, &format!("mysql://app@{address}/d"), options)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn crash_in_the_middle() -> TestResult {
+async fn crash_fails_operations_but_keeps_prepared_transactions() -> TestResult {
     let mut server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
     let start_again = async |server: &mut MariaDb| tokio::task::block_in_place(|| server.start_again());
@@ -51,29 +52,29 @@ async fn crash_in_the_middle() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_scans_hear_of_a_crash() -> TestResult {
+async fn all_scans_report_a_crash() -> TestResult {
     let mut server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
-    all_hear_of_a_crash(&site, || server.server.crash()).await
+    all_operations_report_crash(&site, || server.server.crash()).await
 }
 
 /// One process can finish a transaction that another has prepared, even while that one still holds the connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn prepared_by_another_process() -> TestResult {
+async fn finishes_transaction_prepared_by_another_process() -> TestResult {
     let server = Maria::start().await?;
     let one = mysql(1, &server.url("app"), &[("pool_size", "1"), ("pool_timeout", "5s")])?;
     let other = mysql(1, &server.url("app"), &[])?;
-    let at = made(&one, 3).await?;
+    let at = create_accounts(&one, 3).await?;
     let (keep, undo) = (PreparedName::new("atoll_other:1")?, PreparedName::new("atoll_other:2")?);
     for (name, commit, id) in [(&keep, true, 7), (&undo, false, 8)] {
         let branch = begin(&one, Isolation::ReadCommitted).await?;
         branch.apply(&at, vec![insert(id, &format!("{id}@x"), 1)]).await?;
         branch.prepare(name).await?;
         assert_eq!(other.in_doubt().await?, std::slice::from_ref(name));
-        assert_eq!(other.finish(name, commit).await?, Finished::Now);
-        assert_eq!(other.finish(name, commit).await?, Finished::Missing);
+        assert_eq!(other.finish(name, commit).await?, FinishOutcome::Now);
+        assert_eq!(other.finish(name, commit).await?, FinishOutcome::Missing);
         assert!(one.in_doubt().await?.is_empty());
-        assert_eq!(one.finish(name, commit).await?, Finished::Missing);
+        assert_eq!(one.finish(name, commit).await?, FinishOutcome::Missing);
         // The pool's only connection is available again.
         let reader = begin(&one, Isolation::ReadCommitted).await?;
         assert_eq!(reader.get(&at, &key(id)).await?.is_some(), commit);
@@ -82,19 +83,19 @@ async fn prepared_by_another_process() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn exhausted_pool() -> TestResult {
+async fn exhausted_pool_rejects_and_recovers() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[("pool_size", "2"), ("pool_timeout", "100ms")])?;
-    let at = made(&site, 3).await?;
+    let at = create_accounts(&site, 3).await?;
     let [a, b] = faults::exhaust_pool(&site, &at).await?;
     a.rollback();
     tokio::time::sleep(Duration::from_millis(50)).await;
-    assert!(reads(&site, &at).await?);
+    assert!(read_first_account(&site, &at).await?);
     drop(b);
     // Connections return to the pool however their branches end.
-    faults::end_in_every_way(&site, &at).await?;
+    faults::end_branches_in_every_way(&site, &at).await?;
     let deadline = Instant::now() + Duration::from_secs(5);
-    while reads(&site, &at).await.is_err() {
+    while read_first_account(&site, &at).await.is_err() {
         assert!(Instant::now() < deadline, "no connection returned to the pool");
     }
     assert!(server.number("app", CONNECTIONS).await? <= 2 + 2);
@@ -103,15 +104,15 @@ async fn exhausted_pool() -> TestResult {
 
 /// One connection suffices for a statement that reads and then writes, but its read snapshot cannot be retained.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pool_of_one() -> TestResult {
+async fn works_with_pool_size_one() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[("pool_size", "1"), ("pool_timeout", "5s")])?;
-    let at = made(&site, 3).await?;
+    let at = create_accounts(&site, 3).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    assert_eq!(rows(&*branch, &at, everything(&at)).await?.len(), 3);
+    assert_eq!(rows(&*branch, &at, full_scan(&at)).await?.len(), 3);
     assert!(lock(&*branch, &at, 1).await?.changed, "without the snapshot, the row must be reported as changed");
     branch.begin_statement();
-    assert_eq!(rows(&*branch, &at, everything(&at)).await?.len(), 3);
+    assert_eq!(rows(&*branch, &at, full_scan(&at)).await?.len(), 3);
     assert!(!lock(&*branch, &at, 1).await?.changed);
     assert!(!lock(&*branch, &at, 2).await?.changed);
     set(&*branch, &at, 1, 5).await?;
@@ -120,24 +121,24 @@ async fn a_pool_of_one() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn statements_given_up() -> TestResult {
+async fn cancels_abandoned_statement() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
     let waits = "SELECT COUNT(*) FROM information_schema.INNODB_TRX WHERE trx_state = 'LOCK WAIT'";
-    faults::statements_given_up(&site, async || server.number("app", waits).await).await
+    faults::abandoned_statement_is_cancelled(&site, async || server.number("app", waits).await).await
 }
 
 /// A partially read response is never mistaken for the next one. After a request is abandoned, later ones either
 /// succeed or fail the transaction.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_given_up() -> TestResult {
+async fn abandoned_response_is_not_mistaken_for_next() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
-    let at = made(&site, 3).await?;
+    let at = create_accounts(&site, 3).await?;
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead] {
         for polls in 1..8 {
             let branch = begin(&site, isolation).await?;
-            give_up(polls, branch.take_snapshot()).await;
+            poll_then_drop(polls, branch.take_snapshot()).await;
             for id in [1, 2] {
                 assert_eq!(
                     branch.get(&at, &key(id)).await?.map(|row| row[0].clone()),
@@ -146,7 +147,7 @@ async fn answers_given_up() -> TestResult {
                 );
             }
             let branch = begin(&site, isolation).await?;
-            give_up(polls, branch.get(&at, &key(0))).await;
+            poll_then_drop(polls, branch.get(&at, &key(0))).await;
             for id in [1, 2] {
                 match branch.get(&at, &key(id)).await {
                     Ok(row) => assert_eq!(row.map(|row| row[0].clone()), Some(Value::Int4(id)), "{polls}"),
@@ -159,10 +160,10 @@ async fn answers_given_up() -> TestResult {
 }
 
 /// Polls a request at most `polls` times and then drops it.
-async fn give_up<T>(polls: usize, question: impl Future<Output = T>) {
-    let mut question = std::pin::pin!(question);
+async fn poll_then_drop<T>(polls: usize, request: impl Future<Output = T>) {
+    let mut request = std::pin::pin!(request);
     for _ in 0..polls {
-        if futures::poll!(question.as_mut()).is_ready() {
+        if futures::poll!(request.as_mut()).is_ready() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -170,24 +171,24 @@ async fn give_up<T>(polls: usize, question: impl Future<Output = T>) {
 }
 
 /// Opens a site behind a proxy that, once armed, drops the response to a command.
-async fn behind_proxy(server: &Maria, command: &'static str) -> Outcomes<(Arc<dyn Site>, Arc<AtomicBool>)> {
+async fn behind_proxy(server: &Maria, command: &'static str) -> CheckResult<(Arc<dyn Site>, Arc<AtomicBool>)> {
     let address = server.server.address();
-    let (proxy, armed) = cutting_proxy(address, command, ends_at_mariadb).await?;
+    let (proxy, armed) = cutting_proxy(address, command, is_mariadb_response_complete).await?;
     Ok((mysql(1, &server.url("app").replace(&address.to_string(), &proxy.to_string()), &[])?, armed))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lost_during_commit() -> TestResult {
+async fn lost_commit_response_has_unknown_outcome() -> TestResult {
     let server = Maria::start().await?;
     faults::lost_during_commit(["XA COMMIT", "XA PREPARE"], async |command| behind_proxy(&server, command).await).await
 }
 
 /// An index created by a commit is kept even if the commit's response was lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn definitions_and_lost_commits() -> TestResult {
+async fn index_survives_lost_commit_response() -> TestResult {
     let server = Maria::start().await?;
     let (site, armed) = behind_proxy(&server, "XA COMMIT").await?;
-    let at = made(&site, 1).await?;
+    let at = create_accounts(&site, 1).await?;
     let mut changed = (*at.table).clone();
     changed.indexes.push(index(2, "accounts_balance_key", &[3], true));
     let unique = Replica { table: Arc::new(changed), ..at.clone() };
@@ -201,17 +202,20 @@ async fn definitions_and_lost_commits() -> TestResult {
     tokio::time::sleep(Duration::from_secs(3)).await;
     let direct = mysql(1, &server.url("app"), &[])?;
     let other = begin(&direct, Isolation::ReadCommitted).await?;
-    let twice = other.apply(&unique, vec![insert(7, "7@x", 100)]).await.expect_err("the unique index is enforced");
-    assert_eq!((twice.kind(), twice.constraint_name()), (ErrorKind::UniqueViolation, Some("accounts_balance_key")));
+    let duplicate = other.apply(&unique, vec![insert(7, "7@x", 100)]).await.expect_err("the unique index is enforced");
+    assert_eq!(
+        (duplicate.kind(), duplicate.constraint_name()),
+        (ErrorKind::UniqueViolation, Some("accounts_balance_key"))
+    );
     Ok(())
 }
 
 /// Only committed definitions are enforced. An index left by a rolled-back change is detected and dropped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_undone_definitions_leave() -> TestResult {
+async fn cleans_up_after_rolled_back_ddl() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
-    let at = made(&site, 1).await?;
+    let at = create_accounts(&site, 1).await?;
     let relation = format!("f{}", at.fragment);
     let indexes =
         format!("SELECT COUNT(DISTINCT INDEX_NAME) FROM information_schema.STATISTICS WHERE TABLE_NAME = '{relation}'");
@@ -241,8 +245,8 @@ async fn what_undone_definitions_leave() -> TestResult {
     // An index left by a crashed process is dropped when it rejects a write.
     server.run("app", &format!("CREATE UNIQUE INDEX i2_dead ON {relation} (c3)")).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    let refused = branch.apply(&at, vec![insert(7, "7@x", 100)]).await;
-    assert_eq!(failure(refused), Some(ErrorKind::SerializationFailure));
+    let rejected = branch.apply(&at, vec![insert(7, "7@x", 100)]).await;
+    assert_eq!(failure(rejected), Some(ErrorKind::SerializationFailure));
     branch.rollback();
     until(2).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
@@ -258,32 +262,32 @@ async fn what_undone_definitions_leave() -> TestResult {
     branch.apply(&next, vec![insert(1, "1@x", 1)]).await?;
     branch.commit().await?;
     let reader = begin(&site, Isolation::ReadCommitted).await?;
-    assert_eq!(rows(&*reader, &next, everything(&next)).await?, [account(1, "1@x", 1)]);
+    assert_eq!(rows(&*reader, &next, full_scan(&next)).await?, [account(1, "1@x", 1)]);
     Ok(())
 }
 
 /// A transaction cannot alter a table that it has used, because the DDL would wait for its own metadata lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn definitions_of_tables_in_use() -> TestResult {
+async fn rejects_ddl_on_table_in_use() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
-    let at = made(&site, 1).await?;
+    let at = create_accounts(&site, 1).await?;
     let mut changed = (*at.table).clone();
     changed.indexes.push(index(2, "accounts_balance", &[3], false));
     let indexed = Replica { table: Arc::new(changed), ..at.clone() };
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     // The read transaction is abandoned, so reading alone does not block DDL.
-    assert_eq!(rows(&*branch, &at, everything(&at)).await?.len(), 1);
+    assert_eq!(rows(&*branch, &at, full_scan(&at)).await?.len(), 1);
     branch.define(&indexed, Some(&at.table)).await?;
     branch.apply(&at, vec![insert(7, "7@x", 100)]).await?;
-    let refused = branch.build_index(&indexed, IndexId(2)).await.expect_err("the table is in use");
-    assert_eq!(refused.kind(), ErrorKind::NotSupported);
-    assert!(refused.hint_text().is_some(), "{refused:?}");
+    let rejected = branch.build_index(&indexed, IndexId(2)).await.expect_err("the table is in use");
+    assert_eq!(rejected.kind(), ErrorKind::NotSupported);
+    assert!(rejected.hint_text().is_some(), "{rejected:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_that_do_not_fit() -> TestResult {
+async fn rejects_unrepresentable_values() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
     for (n, (ty, declared, value, kind)) in [
@@ -303,16 +307,18 @@ async fn values_that_do_not_fit() -> TestResult {
         faults::unreadable_value(&site, &adopted(site.id(), &name, ty), kind, &format!("{declared} {value}")).await?;
     }
     // In the other direction, a value that the site cannot store is rejected, not truncated.
-    let columns =
-        vec![crate::world::column(1, "id", SqlType::Int4, true), crate::world::column(2, "x", SqlType::Text, false)];
-    let large = replica(&Arc::new(crate::world::table("large", columns, 1, vec![])), 0, site.id());
+    let columns = vec![
+        crate::fixture::column(1, "id", SqlType::Int4, true),
+        crate::fixture::column(2, "x", SqlType::Text, false),
+    ];
+    let large = replica(&Arc::new(crate::fixture::table("large", columns, 1, vec![])), 0, site.id());
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     branch.define(&large, None).await?;
     let text = |n: usize| RowChange::Insert(vec![Value::Int4(n as i32), Value::Text("x".repeat(n))]);
     branch.apply(&large, vec![text(10 << 20)]).await?;
     assert_eq!(failure(branch.apply(&large, vec![text(20 << 20)]).await), Some(ErrorKind::ProgramLimit));
     branch.rollback();
-    let at = made(&site, 0).await?;
+    let at = create_accounts(&site, 0).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     let outcome = branch.apply(&at, vec![insert(1, &"x".repeat(800), 1)]).await;
     assert_eq!(failure(outcome), Some(ErrorKind::StringTooLong));
@@ -325,8 +331,9 @@ async fn values_that_do_not_fit() -> TestResult {
     .into_iter()
     .enumerate()
     {
-        let columns = vec![crate::world::column(1, "id", SqlType::Int4, true), crate::world::column(2, "x", ty, false)];
-        let at = replica(&Arc::new(crate::world::table(&format!("odd{n}"), columns, 1, vec![])), 0, site.id());
+        let columns =
+            vec![crate::fixture::column(1, "id", SqlType::Int4, true), crate::fixture::column(2, "x", ty, false)];
+        let at = replica(&Arc::new(crate::fixture::table(&format!("odd{n}"), columns, 1, vec![])), 0, site.id());
         let branch = begin(&site, Isolation::ReadCommitted).await?;
         branch.define(&at, None).await?;
         let outcome = branch.apply(&at, vec![RowChange::Insert(vec![Value::Int4(1), value])]).await;
@@ -336,7 +343,7 @@ async fn values_that_do_not_fit() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn adopted_tables() -> TestResult {
+async fn adopts_only_matching_tables() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
     let (collation, usual, unsigned) = match server.server.is_mysql() {
@@ -360,7 +367,7 @@ async fn adopted_tables() -> TestResult {
     branch.apply(&at, vec![many(4)]).await?;
     branch.commit().await?;
     let reader = begin(&site, Isolation::ReadCommitted).await?;
-    assert_eq!(count(&*reader, &at, everything(&at)).await?, 4);
+    assert_eq!(count(&*reader, &at, full_scan(&at)).await?, 4);
     reader.rollback();
     // Purging does not drop an adopted table.
     site.purge(at.fragment).await?;
@@ -378,7 +385,7 @@ async fn adopted_tables() -> TestResult {
         table.columns[0].ty = SqlType::Varchar(Some(20));
         replica(&Arc::new(table), 0, site.id())
     };
-    for (at, says) in [
+    for (at, expected_text) in [
         (adopted(site.id(), "shop.nothing", SqlType::Text), "There is no such table."),
         (adopted(site.id(), "shop.Orders", SqlType::Int8), "Its column \"x\" is of type text instead of bigint."),
         (adopted(site.id(), "bare", SqlType::Text), "Its column \"x\" is of type text (latin1) instead of text."),
@@ -403,21 +410,24 @@ async fn adopted_tables() -> TestResult {
             ),
         ),
     ] {
-        assert_eq!(faults::refusal(&site, &at).await?, Some((ErrorKind::DatatypeMismatch, says.to_owned())));
+        assert_eq!(
+            faults::adoption_error(&site, &at).await?,
+            Some((ErrorKind::DatatypeMismatch, expected_text.to_owned()))
+        );
     }
     // A column without fractional seconds matches a type with precision 0.
-    assert_eq!(faults::refusal(&site, &adopted(site.id(), "whole", SqlType::Timestamp(Some(0)))).await?, None);
-    assert_eq!(faults::refusal(&site, &adopted(site.id(), "whole", SqlType::TimestampTz(Some(0)))).await?, None);
+    assert_eq!(faults::adoption_error(&site, &adopted(site.id(), "whole", SqlType::Timestamp(Some(0)))).await?, None);
+    assert_eq!(faults::adoption_error(&site, &adopted(site.id(), "whole", SqlType::TimestampTz(Some(0)))).await?, None);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn encryption() -> TestResult {
+async fn honors_sslmode() -> TestResult {
     let mut server = Maria::start().await?;
     let tls = Path::new(env!("CARGO_MANIFEST_DIR")).join("../front/tests/front/tls");
     let certificate = tls.join("cert.pem");
     let (cert, key_file) =
-        (server.server.keep(&certificate, "cert.pem")?, server.server.keep(&tls.join("key.pem"), "key.pem")?);
+        (server.server.copy_in(&certificate, "cert.pem")?, server.server.copy_in(&tls.join("key.pem"), "key.pem")?);
     server.server.set(format!("ssl-cert={}", cert.display()));
     server.server.set(format!("ssl-key={}", key_file.display()));
     server
@@ -445,20 +455,20 @@ async fn encryption() -> TestResult {
     let error = mysql(1, &url, &[])?.in_doubt().await.expect_err("the certificate has a different issuer");
     assert_eq!(error.kind(), ErrorKind::SiteUnavailable);
     assert!(error.message().contains("certificate"), "{error}");
-    authority_that_comes_later(SiteEngine::Mysql, &url, &certificate, other.path()).await
+    missing_root_certificate(SiteEngine::Mysql, &url, &certificate, other.path()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tables_of_another() -> TestResult {
+async fn does_not_take_over_tables_of_another_database() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
     let other = mysql(1, &server.url("app"), &[("schema", "Another `one")])?;
     let key_in = async |table: &str| server.number("app", &format!("SELECT c1 FROM `Another ``one`.{table}")).await;
-    faults::tables_of_another(&site, &other, key_in).await
+    faults::foreign_tables_are_not_taken_over(&site, &other, key_in).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn broken_connections() -> TestResult {
+async fn discards_broken_connections() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[("idle_check", "1ms")])?;
     let kill_all = async || {

@@ -1,95 +1,98 @@
 //! Tests of network faults at a PostgreSQL server.
 
-use crate::cut::{cutting_proxy, ends_at_postgresql};
-use crate::faults::{self, OTHER_AUTHORITY, adopted, all_hear_of_a_crash, authority_that_comes_later, made, reads};
-use crate::server::Server;
-use crate::world::{
-    TestResult, account, accounts, begin, count, everything, failure, insert, lock, postgres, replica, rows,
+use crate::faults::{
+    self, OTHER_AUTHORITY, adopted, all_operations_report_crash, create_accounts, missing_root_certificate,
+    read_first_account,
 };
+use crate::fixture::{
+    TestResult, account, accounts, begin, count, failure, full_scan, insert, lock, postgres, replica, rows,
+};
+use crate::proxy::{cutting_proxy, is_postgres_response_complete};
+use crate::server::Server;
 use atoll_e2e::forwarder::Forwarder;
 use atoll_model::{ErrorKind, SiteEngine, SiteId, SqlType, Value};
-use atoll_ports::site::{Finished, Isolation, PreparedName};
+use atoll_ports::site::{FinishOutcome, Isolation, PreparedName};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_scans_hear_of_a_crash() -> TestResult {
+async fn all_scans_report_a_crash() -> TestResult {
     let mut server = Server::start().await?;
     let site = postgres(1, &server.url("postgres"), &[])?;
-    all_hear_of_a_crash(&site, || server.crash()).await
+    all_operations_report_crash(&site, || server.crash()).await
 }
 
 #[tokio::test]
-async fn wrong_addresses() -> TestResult {
+async fn reports_connection_errors() -> TestResult {
     let server = Server::start().await?;
     let closed = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
-    for (url, says) in [
+    for (url, expected_text) in [
         (server.url("postgres").replace("s3cret", "wrong-one"), "password authentication failed for user \"postgres\""),
         (server.url("nowhere"), "database \"nowhere\" does not exist"),
         (format!("postgres://app:wrong-one@{closed}/d"), "refused"),
         (format!("{}?sslmode=require", server.url("postgres")), "TLS"),
     ] {
-        faults::wrong_address(&postgres(1, &url, &[])?, says).await;
+        faults::wrong_address(&postgres(1, &url, &[])?, expected_text).await;
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn silent_host() -> TestResult {
-    faults::silent_host(|address, options| postgres(1, &format!("postgres://app@{address}/d"), options)).await
+async fn unresponsive_host_times_out_once() -> TestResult {
+    faults::unresponsive_host(|address, options| postgres(1, &format!("postgres://app@{address}/d"), options)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn crash_in_the_middle() -> TestResult {
+async fn crash_fails_operations_but_keeps_prepared_transactions() -> TestResult {
     let mut server = Server::start().await?;
     let site = postgres(1, &server.url("postgres"), &[])?;
     faults::crash_in_the_middle(&site, &mut server, Server::crash, Server::start_again).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn exhausted_pool() -> TestResult {
+async fn exhausted_pool_rejects_and_recovers() -> TestResult {
     let server = Server::start().await?;
     let site = postgres(1, &server.url("postgres"), &[("pool_size", "2"), ("pool_timeout", "100ms")])?;
-    let at = made(&site, 3).await?;
+    let at = create_accounts(&site, 3).await?;
     let [a, b] = faults::exhaust_pool(&site, &at).await?;
     a.rollback();
-    assert!(reads(&site, &at).await?);
+    assert!(read_first_account(&site, &at).await?);
     drop(b);
     // Connections return to the pool however their branches end.
-    assert_eq!(faults::end_in_every_way(&site, &at).await?, 0);
-    assert!(reads(&site, &at).await?);
+    assert_eq!(faults::end_branches_in_every_way(&site, &at).await?, 0);
+    assert!(read_first_account(&site, &at).await?);
     let sql = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'atoll'";
     assert!(server.number("postgres", sql).await? <= 2 + 2);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn statements_given_up() -> TestResult {
+async fn cancels_abandoned_statement() -> TestResult {
     let server = Server::start().await?;
     let site = postgres(1, &server.url("postgres"), &[])?;
     let waits = "SELECT count(*) FROM pg_locks WHERE NOT granted";
-    faults::statements_given_up(&site, async || server.number("postgres", waits).await).await
+    faults::abandoned_statement_is_cancelled(&site, async || server.number("postgres", waits).await).await
 }
 
 /// If a cancellation hit the `BEGIN`, the following statement would autocommit. A cancellation is detected by the new
 /// connection that it opens.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_cancellation_overtakes_a_begin() -> TestResult {
+async fn cancellation_does_not_overtake_begin() -> TestResult {
     let server = Server::start().await?;
-    let way = Forwarder::to(server.address)?;
-    let url = server.url("postgres").replace(&server.address.to_string(), &way.address().to_string());
+    let forwarder = Forwarder::to(server.address)?;
+    let url = server.url("postgres").replace(&server.address.to_string(), &forwarder.address().to_string());
     let site = postgres(1, &url, &[("pool_size", "1")])?;
-    let (at, branch) = (made(&site, 1).await?, begin(&site, Isolation::ReadCommitted).await?);
-    let (before, moment) = (way.connections(), Duration::from_millis(100));
-    way.silence(true);
-    assert!(tokio::time::timeout(moment, lock(&*branch, &at, 1)).await.is_err());
+    let (at, branch) = (create_accounts(&site, 1).await?, begin(&site, Isolation::ReadCommitted).await?);
+    let (before, delay) = (forwarder.connections(), Duration::from_millis(100));
+    forwarder.silence(true);
+    assert!(tokio::time::timeout(delay, lock(&*branch, &at, 1)).await.is_err());
     drop(branch);
-    tokio::time::sleep(moment).await;
-    assert_eq!(way.connections(), before);
-    way.silence(false);
+    tokio::time::sleep(delay).await;
+    assert_eq!(forwarder.connections(), before);
+    forwarder.silence(false);
     let began = Instant::now();
-    while way.connections() == before {
+    while forwarder.connections() == before {
         assert!(began.elapsed() < Duration::from_secs(20), "the statement was not cancelled");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -97,20 +100,20 @@ async fn no_cancellation_overtakes_a_begin() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lost_during_commit() -> TestResult {
+async fn lost_commit_response_has_unknown_outcome() -> TestResult {
     let server = Server::start().await?;
     let behind_proxy = async |command| {
-        let (proxy, armed) = cutting_proxy(server.address, command, ends_at_postgresql).await?;
+        let (proxy, armed) = cutting_proxy(server.address, command, is_postgres_response_complete).await?;
         Ok((postgres(1, &server.url("postgres").replace(&server.address.to_string(), &proxy.to_string()), &[])?, armed))
     };
     faults::lost_during_commit(["COMMIT", "PREPARE TRANSACTION"], behind_proxy).await
 }
 
 #[tokio::test]
-async fn prepared_transactions_disabled() -> TestResult {
+async fn reports_disabled_prepared_transactions() -> TestResult {
     let server = Server::start_with(&["max_prepared_transactions=0"]).await?;
     let site = postgres(1, &server.url("postgres"), &[])?;
-    let at = made(&site, 1).await?;
+    let at = create_accounts(&site, 1).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     branch.apply(&at, vec![insert(7, "7@x", 1)]).await?;
     let error =
@@ -122,35 +125,36 @@ async fn prepared_transactions_disabled() -> TestResult {
     branch.apply(&at, vec![insert(8, "8@x", 1)]).await?;
     branch.commit().await?;
     let reader = begin(&site, Isolation::ReadCommitted).await?;
-    assert_eq!(rows(&*reader, &at, everything(&at)).await?, [account(0, "0@x", 100), account(8, "8@x", 1)]);
+    assert_eq!(rows(&*reader, &at, full_scan(&at)).await?, [account(0, "0@x", 100), account(8, "8@x", 1)]);
     Ok(())
 }
 
 /// Statistics queries block on tables that a prepared transaction has locked, but must not prevent finishing it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn prepared_locks_and_statistics() -> TestResult {
+async fn statistics_queries_do_not_block_commit_prepared() -> TestResult {
     let server = Server::start().await?;
     let site = postgres(1, &server.url("postgres"), &[])?;
-    let copies = [made(&site, 1).await?, made(&site, 1).await?, made(&site, 1).await?];
-    let tables: Vec<String> = copies.iter().map(|at| format!("atoll.f{}", at.fragment)).collect();
+    let replicas =
+        [create_accounts(&site, 1).await?, create_accounts(&site, 1).await?, create_accounts(&site, 1).await?];
+    let tables: Vec<String> = replicas.iter().map(|at| format!("atoll.f{}", at.fragment)).collect();
     let sql = format!(
         "BEGIN; LOCK TABLE {} IN ACCESS EXCLUSIVE MODE; PREPARE TRANSACTION 'atoll_locks:1'",
         tables.join(", ")
     );
     server.run("postgres", &sql).await?;
-    for at in &copies {
+    for at in &replicas {
         site.statistics(at.fragment);
     }
     tokio::time::sleep(Duration::from_millis(100)).await;
     let name = PreparedName::new("atoll_locks:1")?;
     let ended = tokio::time::timeout(Duration::from_secs(10), site.finish(&name, true)).await??;
-    assert_eq!(ended, Finished::Now);
-    assert!(reads(&site, &copies[0]).await.is_ok());
+    assert_eq!(ended, FinishOutcome::Now);
+    assert!(read_first_account(&site, &replicas[0]).await.is_ok());
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_that_do_not_fit() -> TestResult {
+async fn rejects_unrepresentable_values() -> TestResult {
     let server = Server::start().await?;
     let site = postgres(1, &server.url("postgres"), &[])?;
     for (n, (ty, declared, value, kind)) in [
@@ -174,7 +178,7 @@ async fn values_that_do_not_fit() -> TestResult {
         faults::unreadable_value(&site, &at, kind, &format!("{declared} {value}")).await?;
     }
     // In the other direction, text can be too long for a column that was altered directly at the site.
-    let at = made(&site, 0).await?;
+    let at = create_accounts(&site, 0).await?;
     let alter = format!("ALTER TABLE atoll.f{} ALTER COLUMN email TYPE varchar(3)", at.fragment);
     server.run("postgres", &alter).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
@@ -184,7 +188,7 @@ async fn values_that_do_not_fit() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn adopted_tables() -> TestResult {
+async fn adopts_only_matching_tables() -> TestResult {
     let server = Server::start().await?;
     let site = postgres(1, &server.url("postgres"), &[])?;
     let sql = "CREATE SCHEMA shop; CREATE TABLE shop.\"Orders\" (x text, id int PRIMARY KEY); \
@@ -196,7 +200,7 @@ async fn adopted_tables() -> TestResult {
     branch.apply(&at, vec![atoll_ports::site::RowChange::Insert(vec![Value::Int4(4), Value::Null])]).await?;
     branch.commit().await?;
     let reader = begin(&site, Isolation::ReadCommitted).await?;
-    assert_eq!(count(&*reader, &at, everything(&at)).await?, 4);
+    assert_eq!(count(&*reader, &at, full_scan(&at)).await?, 4);
     reader.rollback();
     // Purging does not drop an adopted table.
     site.purge(at.fragment).await?;
@@ -208,20 +212,20 @@ async fn adopted_tables() -> TestResult {
             "CREATE TABLE bare (id int NOT NULL, x text); CREATE TABLE more (id int PRIMARY KEY, x text, y int)",
         )
         .await?;
-    for (name, ty, says) in [
+    for (name, ty, expected_text) in [
         ("shop.nothing", SqlType::Text, "There is no such table."),
         ("shop.Orders", SqlType::Int8, "Its column \"x\" is of type text instead of bigint."),
         ("public.bare", SqlType::Text, "It has no unique index on (id)."),
         ("public.more", SqlType::Text, "It has an extra column \"y\"."),
     ] {
-        let want = Some((ErrorKind::DatatypeMismatch, says.to_owned()));
-        assert_eq!(faults::refusal(&site, &adopted(site.id(), name, ty)).await?, want);
+        let want = Some((ErrorKind::DatatypeMismatch, expected_text.to_owned()));
+        assert_eq!(faults::adoption_error(&site, &adopted(site.id(), name, ty)).await?, want);
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn encryption() -> TestResult {
+async fn honors_sslmode() -> TestResult {
     let mut server = Server::start().await?;
     let tls = Path::new(env!("CARGO_MANIFEST_DIR")).join("../front/tests/front/tls");
     let certificate = tls.join("cert.pem");
@@ -258,24 +262,25 @@ async fn encryption() -> TestResult {
         server.url("postgres").replace("127.0.0.1", "localhost"),
         other.path().display()
     );
-    let error = reads(&postgres(1, &url, &[])?, &at).await.expect_err("the certificate has a different issuer");
+    let error =
+        read_first_account(&postgres(1, &url, &[])?, &at).await.expect_err("the certificate has a different issuer");
     assert_eq!(error.kind(), ErrorKind::SiteUnavailable);
     assert!(error.message().contains("certificate"), "{error}");
-    authority_that_comes_later(SiteEngine::Postgres, &url, &certificate, other.path()).await
+    missing_root_certificate(SiteEngine::Postgres, &url, &certificate, other.path()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tables_of_another() -> TestResult {
+async fn does_not_take_over_tables_of_another_database() -> TestResult {
     let server = Server::start().await?;
     let site = postgres(1, &server.url("postgres"), &[])?;
     let other = postgres(1, &server.url("postgres"), &[("schema", "Another one")])?;
     let key_in =
         async |table: &str| server.number("postgres", &format!("SELECT id::bigint FROM \"Another one\".{table}")).await;
-    faults::tables_of_another(&site, &other, key_in).await
+    faults::foreign_tables_are_not_taken_over(&site, &other, key_in).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn broken_connections() -> TestResult {
+async fn discards_broken_connections() -> TestResult {
     let server = Server::start().await?;
     let site = postgres(1, &server.url("postgres"), &[("idle_check", "1ms")])?;
     let all = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE application_name = 'atoll'";

@@ -1,8 +1,8 @@
 //! Checks of row locks and value locks.
 
-use crate::world::{
-    LOCK_TIMEOUT, TestResult, World, account, begin, everything, failure, fragmented, insert, key, lock, replica, rows,
-    set, text, update,
+use crate::fixture::{
+    Fixture, LOCK_TIMEOUT, TestResult, account, begin, failure, fragmented, full_scan, insert, key, lock, replica,
+    rows, set, text, update,
 };
 use atoll_model::{ErrorKind, IndexId};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, LockMode, LockWait, Replica, RowChange};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const EMAIL: Option<IndexId> = Some(IndexId(1));
 
-pub async fn exclusive_and_shared(world: &World) -> TestResult {
+pub async fn exclusive_and_shared(world: &Fixture) -> TestResult {
     let at = world.accounts(2).await?;
     let holder = world.begin(Isolation::ReadCommitted).await?;
     let one = [key(1)];
@@ -33,16 +33,16 @@ pub async fn exclusive_and_shared(world: &World) -> TestResult {
         assert!(world.begin(Isolation::ReadCommitted).await?.get(&at, &key(1)).await?.is_some());
     }
     let other = world.begin(Isolation::ReadCommitted).await?;
-    let refused = other.lock(&at, &one, LockMode::Shared, LockWait::NoWait).await.map_err(|e| e.message().to_owned());
-    assert_eq!(refused.err().as_deref(), Some("could not obtain lock on row in relation \"accounts\""));
+    let rejected = other.lock(&at, &one, LockMode::Shared, LockWait::NoWait).await.map_err(|e| e.message().to_owned());
+    assert_eq!(rejected.err().as_deref(), Some("could not obtain lock on row in relation \"accounts\""));
 
     // Replicas at sites of the same participant share their locks.
     let [here, there] = &world.sites;
     if here.participant() == there.participant() {
-        let copy = replica(&at.table, 0, there.id());
+        let other_replica = replica(&at.table, 0, there.id());
         let other = begin(there, Isolation::ReadCommitted).await?;
         assert_eq!(
-            failure(other.lock(&copy, &one, LockMode::Shared, LockWait::NoWait).await),
+            failure(other.lock(&other_replica, &one, LockMode::Shared, LockWait::NoWait).await),
             Some(ErrorKind::LockTimeout)
         );
     }
@@ -50,7 +50,7 @@ pub async fn exclusive_and_shared(world: &World) -> TestResult {
 }
 
 /// Checks that under `ReadCommitted`, locking reports a row that has changed since the statement read it.
-pub async fn changed_rows(world: &World) -> TestResult {
+pub async fn changed_rows(world: &Fixture) -> TestResult {
     let at = world.accounts(4).await?;
     // Test both as the transaction's first use of the site and after it has written there.
     for written in [false, true] {
@@ -60,7 +60,7 @@ pub async fn changed_rows(world: &World) -> TestResult {
             branch.apply(&at, vec![insert(100, "100@x", 1)]).await?;
             branch.begin_statement();
         }
-        let seen = rows(&*branch, &at, everything(&at)).await?;
+        let seen = rows(&*branch, &at, full_scan(&at)).await?;
         let other = world.begin(Isolation::ReadCommitted).await?;
         set(&*other, &at, 1, balance).await?;
         lock(&*other, &at, 2).await?;
@@ -74,7 +74,7 @@ pub async fn changed_rows(world: &World) -> TestResult {
         set(&*branch, &at, 2, 1).await?;
         let mark = branch.savepoint();
         set(&*branch, &at, 3, 1).await?;
-        rows(&*branch, &at, everything(&at)).await?;
+        rows(&*branch, &at, full_scan(&at)).await?;
         set(&*branch, &at, 4, 1).await?;
         let keys = [key(2), key(3), key(4)];
         let locked = branch.lock(&at, &keys, LockMode::Exclusive, LockWait::Wait).await?;
@@ -91,18 +91,18 @@ pub async fn changed_rows(world: &World) -> TestResult {
     other.savepoint();
     set(&*other, &at, 3, 7).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;
-    rows(&*branch, &at, everything(&at)).await?;
+    rows(&*branch, &at, full_scan(&at)).await?;
     other.commit().await?;
     assert!(lock(&*branch, &at, 3).await?.changed);
     branch.begin_statement();
-    rows(&*branch, &at, everything(&at)).await?;
+    rows(&*branch, &at, full_scan(&at)).await?;
     assert!(!lock(&*branch, &at, 3).await?.changed);
     branch.rollback();
     earlier.rollback();
 
     // The row is deleted after it was read.
     let branch = world.begin(Isolation::ReadCommitted).await?;
-    rows(&*branch, &at, everything(&at)).await?;
+    rows(&*branch, &at, full_scan(&at)).await?;
     let other = world.begin(Isolation::ReadCommitted).await?;
     let row = lock(&*other, &at, 4).await?.row.ok_or("a row")?;
     other.apply(&at, vec![RowChange::Delete(row)]).await?;
@@ -115,7 +115,7 @@ pub async fn changed_rows(world: &World) -> TestResult {
     Ok(())
 }
 
-pub async fn skipped_rows(world: &World) -> TestResult {
+pub async fn skipped_rows(world: &Fixture) -> TestResult {
     let at = world.accounts(3).await?;
     let holder = world.begin(Isolation::ReadCommitted).await?;
     lock(&*holder, &at, 2).await?;
@@ -131,7 +131,7 @@ pub async fn skipped_rows(world: &World) -> TestResult {
 
 /// Checks that `NOWAIT` and `SKIP LOCKED` never see the locks of a finished transaction, although its rollback at the
 /// site is not awaited.
-pub async fn locks_end_with_their_transaction(world: &World) -> TestResult {
+pub async fn locks_end_with_their_transaction(world: &Fixture) -> TestResult {
     let at = world.accounts(2).await?;
     for round in 0..120 {
         let (holder, next) =
@@ -153,7 +153,7 @@ pub async fn locks_end_with_their_transaction(world: &World) -> TestResult {
     Ok(())
 }
 
-pub async fn missing_rows(world: &World) -> TestResult {
+pub async fn missing_rows(world: &Fixture) -> TestResult {
     let at = world.accounts(1).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;
     let found = branch.lock(&at, &[key(9), key(1)], LockMode::Exclusive, LockWait::Wait).await?;
@@ -163,7 +163,7 @@ pub async fn missing_rows(world: &World) -> TestResult {
 }
 
 /// Checks that results are returned in the order of the requested keys.
-pub async fn many_keys(world: &World) -> TestResult {
+pub async fn many_keys(world: &Fixture) -> TestResult {
     let at = world.accounts(3000).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;
     let ids: Vec<i32> = (1..=3000).map(|i| (i * 7919) % 3001).collect();
@@ -176,7 +176,7 @@ pub async fn many_keys(world: &World) -> TestResult {
     Ok(())
 }
 
-pub async fn unique_values(world: &World) -> TestResult {
+pub async fn unique_values(world: &Fixture) -> TestResult {
     let at = world.accounts(3).await?;
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead] {
         let branch = world.begin(isolation).await?;
@@ -197,12 +197,12 @@ pub async fn unique_values(world: &World) -> TestResult {
     Ok(())
 }
 
-async fn bring(branch: &dyn Branch, at: &Replica, id: i32, email: &str) -> atoll_model::Result<()> {
+async fn insert_account(branch: &dyn Branch, at: &Replica, id: i32, email: &str) -> atoll_model::Result<()> {
     branch.apply(at, vec![insert(id, email, 1)]).await
 }
 
 /// Checks that a value that was not found stays absent until the branch ends.
-pub async fn values_without_rows(world: &World) -> TestResult {
+pub async fn values_without_rows(world: &Fixture) -> TestResult {
     let at = world.accounts(1).await?;
     let holder = world.begin(Isolation::ReadCommitted).await?;
     assert_eq!(holder.find_unique(&at, EMAIL, &[text("new")], LockMode::Exclusive).await?, None);
@@ -210,21 +210,23 @@ pub async fn values_without_rows(world: &World) -> TestResult {
     for attempt in 0..3 {
         let other = world.begin(Isolation::ReadCommitted).await?;
         let outcome = match attempt {
-            0 => bring(&*other, &at, 8, "new").await,
-            1 => bring(&*other, &at, 7, "other").await,
+            0 => insert_account(&*other, &at, 8, "new").await,
+            1 => insert_account(&*other, &at, 7, "other").await,
             _ => other.find_unique(&at, EMAIL, &[text("new")], LockMode::Shared).await.map(|_| ()),
         };
         assert_eq!(failure(outcome), Some(ErrorKind::LockTimeout), "{attempt}");
     }
     let other = world.begin(Isolation::ReadCommitted).await?;
-    bring(&*other, &at, 9, "another").await?;
+    insert_account(&*other, &at, 9, "another").await?;
     other.commit().await?;
     // A waiting lookup sees the row that the lock holder inserted.
-    bring(&*holder, &at, 7, "new").await?;
-    let patient =
-        world.here().begin(BranchOptions { lock_timeout: Duration::from_secs(10), ..BranchOptions::default() }).await?;
+    insert_account(&*holder, &at, 7, "new").await?;
+    let waiter = world
+        .first_site()
+        .begin(BranchOptions { lock_timeout: Duration::from_secs(10), ..BranchOptions::default() })
+        .await?;
     let value = [text("new")];
-    let waiting = patient.find_unique(&at, EMAIL, &value, LockMode::Exclusive);
+    let waiting = waiter.find_unique(&at, EMAIL, &value, LockMode::Exclusive);
     let releasing = async {
         tokio::time::sleep(LOCK_TIMEOUT).await;
         holder.commit().await
@@ -236,19 +238,19 @@ pub async fn values_without_rows(world: &World) -> TestResult {
 }
 
 /// Checks that a value that is unique across fragments is locked in all of them.
-pub async fn values_over_fragments(world: &World) -> TestResult {
+pub async fn values_over_fragments(world: &Fixture) -> TestResult {
     let table = fragmented();
     let first = world.create(&table).await?;
-    let second = replica(&table, 1, world.here().id());
+    let second = replica(&table, 1, world.first_site().id());
     let value = [text("both")];
     let holder = world.begin(Isolation::ReadCommitted).await?;
-    bring(&*holder, &first, 1, "both").await?;
+    insert_account(&*holder, &first, 1, "both").await?;
     let other = world.begin(Isolation::ReadCommitted).await?;
-    assert_eq!(failure(bring(&*other, &second, 2, "both").await), Some(ErrorKind::LockTimeout));
+    assert_eq!(failure(insert_account(&*other, &second, 2, "both").await), Some(ErrorKind::LockTimeout));
     other.rollback();
     holder.commit().await?;
     let other = world.begin(Isolation::ReadCommitted).await?;
-    bring(&*other, &second, 2, "both").await?;
+    insert_account(&*other, &second, 2, "both").await?;
     assert_eq!(other.find_unique(&first, EMAIL, &value, LockMode::Exclusive).await?, Some(account(1, "both", 1)));
     other.rollback();
 
@@ -256,25 +258,25 @@ pub async fn values_over_fragments(world: &World) -> TestResult {
     let holder = world.begin(Isolation::ReadCommitted).await?;
     holder.apply(&first, (10..1000).map(|i| insert(i, &format!("{i}"), 1)).collect()).await?;
     let other = world.begin(Isolation::ReadCommitted).await?;
-    assert_eq!(failure(bring(&*other, &second, 2000, "500").await), Some(ErrorKind::LockTimeout));
+    assert_eq!(failure(insert_account(&*other, &second, 2000, "500").await), Some(ErrorKind::LockTimeout));
     other.rollback();
     holder.commit().await?;
     let holder = world.begin(Isolation::ReadCommitted).await?;
     lock(&*holder, &first, 1).await?;
     holder.apply(&first, vec![update(account(1, "both", 1), account(1, "else", 1))]).await?;
     let other = world.begin(Isolation::ReadCommitted).await?;
-    assert_eq!(failure(bring(&*other, &second, 2, "else").await), Some(ErrorKind::LockTimeout));
+    assert_eq!(failure(insert_account(&*other, &second, 2, "else").await), Some(ErrorKind::LockTimeout));
     Ok(())
 }
 
 /// Checks that a lookup does not miss a unique value that was committed after the snapshot.
-pub async fn stricter_levels_see_new_values(world: &World) -> TestResult {
+pub async fn stricter_levels_see_new_values(world: &Fixture) -> TestResult {
     let table = fragmented();
     let first = world.create(&table).await?;
     for &isolation in &world.snapshot_levels()[1..] {
         let branch = world.begin(isolation).await?;
         let email = format!("{isolation:?}");
-        rows(&*branch, &first, everything(&first)).await?;
+        rows(&*branch, &first, full_scan(&first)).await?;
         let id = if isolation == Isolation::Serializable { 1 } else { 2 };
         world.write(&first, vec![insert(id, &email, 1)]).await?;
         let found = branch.find_unique(&first, EMAIL, &[text(&email)], LockMode::Exclusive).await;

@@ -2,33 +2,33 @@
 //! the handling of network faults on those that are remote.
 
 mod answers;
-mod cut;
+mod caches;
+mod deferred_inserts;
 mod definitions;
 mod digests;
 mod epochs;
 mod faults;
 mod faults_mysql;
 mod faults_postgres;
-mod held;
+mod fencing;
+mod fixture;
+mod hung_servers;
 mod locks;
-mod lost;
 mod maria;
 mod marks;
 mod members;
-mod own;
+mod proxy;
 mod queries;
 mod queries_mysql;
 mod reads;
 mod remote;
 mod server;
-mod silence;
 mod transactions;
 mod two_phase;
 mod windows;
-mod world;
 mod writes;
 
-use world::{TestResult, World};
+use fixture::{Fixture, TestResult};
 
 /// Runs each check on each engine. The checks of a group share one fixture and use separate tables.
 macro_rules! suite {
@@ -36,8 +36,8 @@ macro_rules! suite {
         mod $group {
             use super::{TestResult, Fixture};
 
-            async fn all(world: Fixture) -> TestResult {
-                $(crate::$group::$check(&world).await.map_err(|e| format!("{}: {e:?}", stringify!($check)))?;)*
+            async fn all(fixture: Fixture) -> TestResult {
+                $(crate::$group::$check(&fixture).await.map_err(|e| format!("{}: {e:?}", stringify!($check)))?;)*
                 Ok(())
             }
 
@@ -70,24 +70,24 @@ macro_rules! suite {
 }
 
 mod conforms {
-    use super::{TestResult, World};
+    use super::{Fixture, TestResult};
 
     suite! {
         reads: every_type, digits_of_seconds, by_key, committed_rows, committed_texts, ranges, no_columns, large_scans,
-            scans_side_by_side, abandoned_scans,
+            concurrent_scans, abandoned_scans,
             scans_and_later_writes;
-        transactions: nothing_is_seen_before_commit, one_snapshot_for_a_statement, one_snapshot_for_a_transaction,
-            own_writes, dropping_rolls_back, nothing_follows_a_rollback, read_only, lost_updates, write_skew, what_is_read_is_locked, deadlocks,
+        transactions: writes_are_invisible_before_commit, one_snapshot_for_a_statement, one_snapshot_for_a_transaction,
+            own_writes, dropping_rolls_back, rollback_during_a_call, read_only, lost_updates, write_skew, serializable_locks_reads, deadlocks,
             savepoints, failed_calls, statistics;
-        writes: uniqueness, changed_in_place, exchanged_values, many_rows, what_goes_before_what_comes, rows_that_are_gone;
+        writes: uniqueness, changed_in_place, exchanged_values, many_rows, deletes_apply_before_inserts, delete_and_reinsert;
         locks: exclusive_and_shared, changed_rows, skipped_rows, locks_end_with_their_transaction, missing_rows, many_keys,
             unique_values, values_without_rows, values_over_fragments, stricter_levels_see_new_values;
-        queries: what_cannot_be_asked, texts, patterns, groups, orders, numbers, values_of_every_kind, joins, no_rows,
+        queries: unsupported_queries, texts, patterns, groups, orders, numbers, values_of_every_kind, joins, no_rows,
             long_texts;
-        windows: numbers_and_ranks, aggregates, first_of_an_order;
-        answers: no_columns, side_by_side, given_up, later_writes, rows_that_change;
-        definitions: again_and_undone, columns, indexes, purging, what_cannot_be_held;
-        digests: of_every_type, small_changes, of_parts, no_drift;
-        two_phase: prepared_and_finished, locks_stay, unknown_names;
+        windows: numbers_and_ranks, aggregates, order_by_window_with_limit;
+        answers: no_columns, concurrent_results, abandoned_result_is_cancelled, later_writes, lock_detects_change_after_query;
+        definitions: repeated_and_rolled_back_definitions, columns, indexes, purging, unsupported_column_types;
+        digests: digest_of_every_type, small_changes, range_digests_add_up, no_drift;
+        two_phase: prepared_and_finished, prepared_branch_keeps_locks, unknown_names;
     }
 }

@@ -1,32 +1,32 @@
 //! Tests that a node's connections are found by the marker in `application_name`, however the server escapes or
 //! truncates that name.
 
-use crate::faults::made;
+use crate::faults::create_accounts;
+use crate::fixture::{TestResult, begin, definition, insert};
 use crate::server::Server;
-use crate::world::{TestResult, begin, definition, insert};
 use atoll_adapters::site::{Owner, open_database};
 use atoll_model::{ClusterId, SiteEngine};
-use atoll_ports::site::{Isolation, Lost};
+use atoll_ports::site::{FenceTarget, Isolation};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_applications_with_any_name() -> TestResult {
+async fn finds_marker_in_any_application_name() -> TestResult {
     let server = Server::start().await?;
     for (n, name) in ["shop", &"long".repeat(20), &"ü".repeat(10), &"商店".repeat(12), "tab%09 and \\", "100%25_"]
         .into_iter()
         .enumerate()
     {
         let url = format!("{}?application_name={name}", server.url(&server.database().await?));
-        let open = |run| {
+        let open = |incarnation| {
             let site = definition(SiteEngine::Postgres, 1, &url, &[]);
-            open_database(&site, Some(Owner::new(ClusterId(n as u64), run)))
+            open_database(&site, Some(Owner::new(ClusterId(n as u64), incarnation)))
         };
         let (lost, present) = (open(1)?, open(2)?);
-        let at = made(&lost, 1).await?;
+        let at = create_accounts(&lost, 1).await?;
         let too_late = begin(&lost, Isolation::ReadCommitted).await?;
         too_late.apply(&at, vec![insert(10, "10", 1)]).await?;
         let other = begin(&present, Isolation::ReadCommitted).await?;
         other.apply(&at, vec![insert(11, "11", 1)]).await?;
-        present.refuse(Lost::Run(1)).await?;
+        present.fence_incarnations(FenceTarget::Incarnation(1)).await?;
         assert!(too_late.commit().await.is_err(), "{name}: a fenced node committed");
         other.commit().await?;
     }

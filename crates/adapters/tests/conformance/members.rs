@@ -1,10 +1,10 @@
 //! Tests of the requirements for replica group members: each problem is reported, and the statements in the hint fix
 //! it.
 
-use crate::faults::{Outcomes, adopted, made};
+use crate::faults::{CheckResult, adopted, create_accounts};
+use crate::fixture::{TestResult, begin, failure, insert, mysql, postgres};
 use crate::maria::Maria;
 use crate::server::Server;
-use crate::world::{TestResult, begin, failure, insert, mysql, postgres};
 use atoll_e2e::server::{PostgreSql, Server as _};
 use atoll_e2e::standby::Standby;
 use atoll_model::{ErrorKind, Result, SqlType};
@@ -13,18 +13,18 @@ use std::time::{Duration, Instant};
 
 /// Asserts that the check failed for exactly these reasons, and returns the statements from its hint.
 #[track_caller]
-fn refused(outcome: Result<()>, reasons: &[&str]) -> String {
+fn assert_rejected(outcome: Result<()>, reasons: &[&str]) -> String {
     let error = outcome.expect_err(reasons[0]);
     assert_eq!(error.kind(), ErrorKind::NotInPrerequisiteState, "{error:?}");
-    let (refusal, told) = error.message().split_once(": ").expect("the message lists reasons");
-    assert!(refusal.contains("site \"site1\""), "{error}");
-    assert_eq!(told, reasons.join("; "));
+    let (summary, listed) = error.message().split_once(": ").expect("the message lists reasons");
+    assert!(summary.contains("site \"site1\""), "{error}");
+    assert_eq!(listed, reasons.join("; "));
     let statements = error.hint_text().and_then(|hint| hint.lines().next()?.strip_prefix("Run at that server: "));
     statements.expect("the hint has statements").to_owned()
 }
 
 /// Waits until a background change on the server has taken effect.
-async fn soon(done: impl AsyncFn() -> bool) {
+async fn wait_until(done: impl AsyncFn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);
     while !done().await {
         assert!(Instant::now() < deadline, "timed out waiting for the condition");
@@ -33,19 +33,19 @@ async fn soon(done: impl AsyncFn() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn postgres_servers() -> TestResult {
+async fn checks_postgres_server_settings() -> TestResult {
     let mut server = Server::start().await?;
     server.run("postgres", "CREATE ROLE \"plain one\" LOGIN PASSWORD 's3cret'").await?;
     let database = server.database().await?;
     let url = server.url(&database).replace("postgres:s3cret", "plain%20one:s3cret");
     let site = postgres(1, &url, &[])?;
-    let mend = refused(site.check_member().await, &["it does not flush its commits (fsync = off)"]);
-    assert!(mend.contains("ALTER SYSTEM SET fsync = on"), "{mend}");
+    let fix = assert_rejected(site.check_member().await, &["it does not flush its commits (fsync = off)"]);
+    assert!(fix.contains("ALTER SYSTEM SET fsync = on"), "{fix}");
     server.crash();
     assert_eq!(failure(site.check_member().await), Some(ErrorKind::SiteUnavailable));
     server.settings.push("fsync=on".into());
     server.start_again().await?;
-    soon(async || site.check_member().await.is_ok()).await;
+    wait_until(async || site.check_member().await.is_ok()).await;
 
     // A subscription in another database is irrelevant.
     let subscribe = format!(
@@ -62,21 +62,21 @@ async fn postgres_servers() -> TestResult {
         "it is read-only (default_transaction_read_only)",
         "it replicates from another server (subscription \"a feed\")",
     ];
-    let mend = refused(site.check_member().await, &reasons);
-    server.run(&database, &mend).await?;
+    let fix = assert_rejected(site.check_member().await, &reasons);
+    server.run(&database, &fix).await?;
     Ok(site.check_member().await?)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn postgres_standby() -> TestResult {
+async fn rejects_postgres_standby() -> TestResult {
     let primary = PostgreSql::start();
-    let standby = Standby::of(&primary);
+    let standby = Standby::start(&primary);
     let site = postgres(1, &format!("postgres://postgres@{}/postgres", standby.address()), &[])?;
     let unflushed = "it does not flush its commits (fsync = off)";
-    let mend = refused(site.check_member().await, &["it is a standby", unflushed]);
-    assert!(mend.starts_with("SELECT pg_promote();"), "{mend}");
+    let fix = assert_rejected(site.check_member().await, &["it is a standby", unflushed]);
+    assert!(fix.starts_with("SELECT pg_promote();"), "{fix}");
     standby.promote();
-    refused(site.check_member().await, &[unflushed]);
+    assert_rejected(site.check_member().await, &[unflushed]);
     Ok(())
 }
 
@@ -84,15 +84,15 @@ async fn postgres_standby() -> TestResult {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgres_commits_are_flushed() -> TestResult {
     let server = Server::start().await?;
-    let at = made(&postgres(1, &server.url("postgres"), &[])?, 0).await?;
+    let at = create_accounts(&postgres(1, &server.url("postgres"), &[])?, 0).await?;
     let table = format!("atoll.f{}", at.fragment);
-    let noting = format!("ALTER TABLE {table} ADD noted text DEFAULT current_setting('synchronous_commit')");
-    server.run("postgres", &noting).await?;
+    let add_column = format!("ALTER TABLE {table} ADD noted text DEFAULT current_setting('synchronous_commit')");
+    server.run("postgres", &add_column).await?;
     let set = async |value: &str| {
         server.run("postgres", &format!("ALTER SYSTEM SET synchronous_commit = {value}")).await?;
         server.run("postgres", "SELECT pg_reload_conf()").await?;
         let is_set = format!("SELECT (current_setting('synchronous_commit') = '{value}')::int::bigint");
-        soon(async || server.number("postgres", &is_set).await.is_ok_and(|is| is == 1)).await;
+        wait_until(async || server.number("postgres", &is_set).await.is_ok_and(|is| is == 1)).await;
         TestResult::Ok(())
     };
     let cases =
@@ -112,7 +112,7 @@ async fn postgres_commits_are_flushed() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn postgres_tables() -> TestResult {
+async fn checks_postgres_tables() -> TestResult {
     let server = Server::start().await?;
     let sql = "CREATE ROLE plain LOGIN PASSWORD 's3cret'; \
         CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'; \
@@ -136,23 +136,23 @@ async fn postgres_tables() -> TestResult {
         "it has rule quiet",
         "it has trigger \"100%s\"",
     ];
-    server.run("postgres", &refused(check("public.It's").await, &reasons)).await?;
+    server.run("postgres", &assert_rejected(check("public.It's").await, &reasons)).await?;
     check("public.It's").await?;
     let reasons = ["it has trigger above", "it has trigger below", "public.part is unlogged"];
-    refused(check("public.part").await, &reasons);
-    server.run("postgres", &refused(check("public.whole").await, &reasons)).await?;
+    assert_rejected(check("public.part").await, &reasons);
+    server.run("postgres", &assert_rejected(check("public.whole").await, &reasons)).await?;
     Ok(check("public.whole").await?)
 }
 
 /// Creates a user with exactly these privileges and returns its URL.
-async fn user(server: &Maria, name: &str, privileges: &str) -> Outcomes<String> {
+async fn user(server: &Maria, name: &str, privileges: &str) -> CheckResult<String> {
     let sql = format!("CREATE USER {name}@'%' IDENTIFIED BY 's3cret'; GRANT {privileges} TO {name}@'%'");
     server.run("app", &sql).await?;
     Ok(server.url("app").replace("app:", &format!("{name}:")))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mysql_servers() -> TestResult {
+async fn checks_mysql_server_settings() -> TestResult {
     let server = Maria::start_with(&["log-bin=log"]).await?;
     let is_mysql = server.server.is_mysql();
     let site = mysql(1, &server.url("app"), &[])?;
@@ -160,27 +160,27 @@ async fn mysql_servers() -> TestResult {
         "it does not flush its commits (innodb_flush_log_at_trx_commit = 2)",
         "it does not flush its commits (sync_binlog = 0)",
     ];
-    server.run("app", &refused(site.check_member().await, &reasons)).await?;
+    server.run("app", &assert_rejected(site.check_member().await, &reasons)).await?;
     site.check_member().await?;
 
     let of_sessions = if is_mysql { "transaction_read_only" } else { "tx_read_only" };
     for name in ["read_only", of_sessions] {
         server.run("app", &format!("SET GLOBAL {name} = ON")).await?;
         let site = mysql(1, &server.url("app"), &[])?;
-        server.run("app", &refused(site.check_member().await, &[&format!("it is read-only ({name})")])).await?;
+        server.run("app", &assert_rejected(site.check_member().await, &[&format!("it is read-only ({name})")])).await?;
         site.check_member().await?;
         if name == of_sessions {
-            made(&site, 1).await?;
+            create_accounts(&site, 1).await?;
         }
     }
     if is_mysql {
         server.run("app", "SET GLOBAL super_read_only = ON").await?;
         let reasons = ["it is read-only (super_read_only)", "it is read-only (read_only)"];
-        server.run("app", &refused(site.check_member().await, &reasons)).await?;
+        server.run("app", &assert_rejected(site.check_member().await, &reasons)).await?;
         let group = "INSTALL PLUGIN group_replication SONAME 'group_replication.so'; \
                      SET GLOBAL group_replication_group_name = '8a94f357-aab4-11df-86ab-c80aa9429562'";
         server.run("app", group).await?;
-        server.run("app", &refused(site.check_member().await, &["it is set up for Group Replication"])).await?;
+        server.run("app", &assert_rejected(site.check_member().await, &["it is set up for Group Replication"])).await?;
     } else {
         server.run("app", "SET GLOBAL innodb_flush_log_at_trx_commit = 3, GLOBAL sync_binlog = 0").await?;
     }
@@ -188,7 +188,7 @@ async fn mysql_servers() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mysql_replicas() -> TestResult {
+async fn rejects_mysql_replicas() -> TestResult {
     let flushing = ["innodb-flush-log-at-trx-commit=1", "sync-binlog=1", "log-bin=log"];
     let primary = Maria::start_with(&[&flushing[..], &["server-id=1"]].concat()).await?;
     let replica = Maria::start_with(&[&flushing[..], &["server-id=2"]].concat()).await?;
@@ -197,7 +197,7 @@ async fn mysql_replicas() -> TestResult {
     let plain = mysql(1, &user(&replica, "plain", "ALL ON app.*").await?, &[])?;
     if is_mysql {
         let reasons = ["the site's user is not permitted to check whether it replicates from another server"];
-        replica.run("app", &refused(plain.check_member().await, &reasons)).await?;
+        replica.run("app", &assert_rejected(plain.check_member().await, &reasons)).await?;
     }
     plain.check_member().await?;
 
@@ -223,20 +223,20 @@ async fn mysql_replicas() -> TestResult {
         };
         // Stopped replication counts too, because it would start with the server.
         replica.run("app", &follow).await?;
-        refused(site.check_member().await, &[&source]);
+        assert_rejected(site.check_member().await, &[&source]);
 
         replica.run("app", start).await?;
         primary.run("app", &format!("CREATE TABLE t{n} (id int PRIMARY KEY)")).await?;
-        soon(async || replica.number("app", &format!("SELECT COUNT(*) FROM t{n}")).await.is_ok()).await;
+        wait_until(async || replica.number("app", &format!("SELECT COUNT(*) FROM t{n}")).await.is_ok()).await;
         let seen = if is_mysql { &source } else { "it replicates from another server" };
-        let blindly = refused(plain.check_member().await, &[seen]);
-        let mend = refused(site.check_member().await, &[&source]);
+        let generic_fix = assert_rejected(plain.check_member().await, &[seen]);
+        let fix = assert_rejected(site.check_member().await, &[&source]);
         // A server that has replicas is accepted.
         mysql(1, &primary.url("app"), &[])?.check_member().await?;
         // Without the privilege, MariaDB does not reveal the names of its replication connections.
-        replica.run("app", if name.is_empty() { &mend } else { &blindly }).await?;
+        replica.run("app", if name.is_empty() { &fix } else { &generic_fix }).await?;
         if !is_mysql && !name.is_empty() {
-            replica.run("app", &refused(plain.check_member().await, &[&source])).await?;
+            replica.run("app", &assert_rejected(plain.check_member().await, &[&source])).await?;
         }
         site.check_member().await?;
         plain.check_member().await?;
@@ -245,7 +245,7 @@ async fn mysql_replicas() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mysql_tables() -> TestResult {
+async fn checks_mysql_tables() -> TestResult {
     let server = Maria::start().await?;
     let sql = "CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE `it's` (id int PRIMARY KEY, x int); \
         CREATE TABLE `It's` (id int PRIMARY KEY, x int, CONSTRAINT up FOREIGN KEY (x) REFERENCES parent (id)); \
@@ -263,16 +263,16 @@ async fn mysql_tables() -> TestResult {
         ["it has trigger `a``b`", "it has foreign key `up`", "foreign key `down` of `other`.`child` refers to it"];
 
     let owner = user(&server, "owner", "ALL ON `a_p`.*").await?;
-    refused(check(&owner, "It's").await, &reasons[..2]);
+    assert_rejected(check(&owner, "It's").await, &reasons[..2]);
     let writer = user(&server, "writer", "SELECT, INSERT, UPDATE, DELETE ON app.*").await?;
     if server.server.is_mysql() {
         let unseen = ["the site's user is not permitted to check whether it has triggers"];
-        server.run("app", &refused(check(&writer, "it's").await, &unseen)).await?;
+        server.run("app", &assert_rejected(check(&writer, "it's").await, &unseen)).await?;
         check(&writer, "it's").await?;
     } else {
-        refused(check(&writer, "It's").await, &reasons[..2]);
+        assert_rejected(check(&writer, "It's").await, &reasons[..2]);
     }
 
-    server.run("app", &refused(check(&url, "It's").await, &reasons)).await?;
+    server.run("app", &assert_rejected(check(&url, "It's").await, &reasons)).await?;
     Ok(check(&url, "It's").await?)
 }

@@ -1,7 +1,7 @@
 //! Checks of every pushed-down operation, on values that engines by default compare, sort or compute differently from
 //! Atoll.
 
-use crate::world::{TestResult, World, column, failure, table, text};
+use crate::fixture::{Fixture, TestResult, column, failure, table, text};
 use atoll_model::text::parse;
 use atoll_model::{ErrorKind, Result, Row, SiteEngine, SqlType, Value};
 use atoll_ports::query::{Aggregate, Arithmetic, Comparison, Output, SiteExpr, SiteQuery, SortKey, Source, SourceJoin};
@@ -11,7 +11,7 @@ use futures::TryStreamExt as _;
 use std::sync::Arc;
 
 /// Returns a query for all rows and columns of a replica.
-pub fn whole(at: &Replica) -> SiteQuery {
+pub fn select_all(at: &Replica) -> SiteQuery {
     let column = |(position, c): (usize, &atoll_model::Column)| Output {
         expr: SiteExpr::Column { source: 0, position, ty: c.ty.clone() },
         name: c.name.clone(),
@@ -34,7 +34,7 @@ pub fn whole(at: &Replica) -> SiteQuery {
 /// Returns a query that evaluates the expressions for every row.
 pub fn values(at: &Replica, exprs: Vec<SiteExpr>) -> SiteQuery {
     let output = |(n, expr): (usize, SiteExpr)| Output { ty: expr.ty(), name: format!("c{n}"), expr, nullable: true };
-    SiteQuery { outputs: exprs.into_iter().enumerate().map(output).collect(), ..whole(at) }
+    SiteQuery { outputs: exprs.into_iter().enumerate().map(output).collect(), ..select_all(at) }
 }
 
 /// Returns a query that outputs the grouping keys and the expressions for each group.
@@ -43,7 +43,7 @@ fn grouped(at: &Replica, keys: Vec<SiteExpr>, exprs: Vec<SiteExpr>) -> SiteQuery
 }
 
 /// Runs a query, checks the types of its result columns, and returns the rows.
-pub async fn answered(branch: &dyn Branch, query: SiteQuery) -> Result<Vec<Row>> {
+pub async fn query_rows(branch: &dyn Branch, query: SiteQuery) -> Result<Vec<Row>> {
     let types: Vec<SqlType> = query.outputs.iter().map(|output| output.ty.clone()).collect();
     let size = query.batch_size;
     let batches: Vec<_> = branch.query(query)?.try_collect().await?;
@@ -61,15 +61,15 @@ pub async fn answered(branch: &dyn Branch, query: SiteQuery) -> Result<Vec<Row>>
     Ok(rows)
 }
 
-pub async fn ask(world: &World, query: SiteQuery) -> Result<Vec<Row>> {
+pub async fn run_query(world: &Fixture, query: SiteQuery) -> Result<Vec<Row>> {
     // A query that the site can translate must also run.
-    world.here().statement(&query)?;
-    answered(&*world.begin(Isolation::ReadCommitted).await?, query).await
+    world.first_site().statement(&query)?;
+    query_rows(&*world.begin(Isolation::ReadCommitted).await?, query).await
 }
 
 /// Runs a query and returns its rows in a canonical order.
-pub async fn ask_sorted(world: &World, query: SiteQuery) -> Result<Vec<Row>> {
-    let mut rows = ask(world, query).await?;
+pub async fn run_query_sorted(world: &Fixture, query: SiteQuery) -> Result<Vec<Row>> {
+    let mut rows = run_query(world, query).await?;
     rows.sort_by_cached_key(|row| format!("{row:?}"));
     Ok(rows)
 }
@@ -80,19 +80,19 @@ pub fn sorted(mut rows: Vec<Row>) -> Vec<Row> {
 }
 
 /// Returns true if the fixture's site executes queries. Embedded sites do not.
-pub fn answers(world: &World) -> bool {
-    world.here().engine() != SiteEngine::Embedded
+pub fn executes_queries(world: &Fixture) -> bool {
+    world.first_site().engine() != SiteEngine::Embedded
 }
 
-pub fn compare(how: Comparison, left: SiteExpr, right: SiteExpr) -> SiteExpr {
-    SiteExpr::Compare(how, Box::new(left), Box::new(right))
+pub fn compare(operator: Comparison, left: SiteExpr, right: SiteExpr) -> SiteExpr {
+    SiteExpr::Compare(operator, Box::new(left), Box::new(right))
 }
 
 pub fn equal(left: SiteExpr, right: SiteExpr) -> SiteExpr {
     compare(Comparison::Equal, left, right)
 }
 
-pub fn of_text(value: &str) -> SiteExpr {
+pub fn text_literal(value: &str) -> SiteExpr {
     SiteExpr::Value(SqlType::Text, text(value))
 }
 
@@ -113,7 +113,7 @@ pub fn count() -> SiteExpr {
     aggregate(Aggregate::Count, None, SqlType::Int8)
 }
 
-fn different(argument: SiteExpr) -> SiteExpr {
+fn count_distinct(argument: SiteExpr) -> SiteExpr {
     SiteExpr::Aggregate {
         function: Aggregate::Count,
         argument: Some(Box::new(argument)),
@@ -122,25 +122,25 @@ fn different(argument: SiteExpr) -> SiteExpr {
     }
 }
 
-fn computed(how: Arithmetic, left: SiteExpr, right: SiteExpr, ty: SqlType) -> SiteExpr {
-    SiteExpr::Arithmetic(how, Box::new(left), Box::new(right), ty)
+fn computed(operator: Arithmetic, left: SiteExpr, right: SiteExpr, ty: SqlType) -> SiteExpr {
+    SiteExpr::Arithmetic(operator, Box::new(left), Box::new(right), ty)
 }
 
-pub fn up(expr: SiteExpr) -> SortKey {
+pub fn sort_ascending(expr: SiteExpr) -> SortKey {
     SortKey { expr, descending: false, nulls_first: false }
 }
 
 /// Returns a column of the first source.
-pub fn of(at: &Replica, position: usize) -> SiteExpr {
+pub fn column_ref(at: &Replica, position: usize) -> SiteExpr {
     SiteExpr::Column { source: 0, position, ty: at.table.columns[position].ty.clone() }
 }
 
 /// Strings that collations, padding, escaping and drivers tend to mishandle.
-pub const NASTY: [&str; 12] =
+pub const TRICKY_STRINGS: [&str; 12] =
     ["", " ", "a", "a ", "A", "ä", "Ä", "it's \"q\"", "back\\slash", "\\", "a:b ? -- /* # `", "100%_"];
 
 /// Creates `(id int primary key, s text, v varchar(40))` with each tricky string twice and a row of NULLs.
-pub async fn texts_table(world: &World) -> Result<Replica> {
+pub async fn texts_table(world: &Fixture) -> Result<Replica> {
     let columns = vec![
         column(1, "id", SqlType::Int4, true),
         column(2, "s", SqlType::Text, false),
@@ -148,33 +148,33 @@ pub async fn texts_table(world: &World) -> Result<Replica> {
     ];
     let at = world.create(&Arc::new(table("texts", columns, 1, vec![]))).await?;
     let row = |(n, s): (usize, &&str)| RowChange::Insert(vec![Value::Int4(n as i32), text(s), text(s)]);
-    let mut all: Vec<RowChange> = NASTY.iter().chain(&NASTY).enumerate().map(row).collect();
+    let mut all: Vec<RowChange> = TRICKY_STRINGS.iter().chain(&TRICKY_STRINGS).enumerate().map(row).collect();
     all.push(RowChange::Insert(vec![Value::Int4(100), Value::Null, Value::Null]));
     world.write(&at, all).await?;
     Ok(at)
 }
 
-pub async fn what_cannot_be_asked(world: &World) -> TestResult {
+pub async fn unsupported_queries(world: &Fixture) -> TestResult {
     let at = world.accounts(3).await?;
     let counted = values(&at, vec![count()]);
     let counted = SiteQuery { group: Some(vec![]), ..counted };
-    if answers(world) {
-        assert_eq!(ask(world, counted).await?, [[Value::Int8(3)]]);
+    if executes_queries(world) {
+        assert_eq!(run_query(world, counted).await?, [[Value::Int8(3)]]);
         return Ok(());
     }
     let branch = world.begin(Isolation::ReadCommitted).await?;
-    if world.here().answers_queries() {
+    if world.first_site().supports_query_pushdown() {
         // A remote node has no executor in these tests, and reports that when it receives the query.
-        assert_eq!(failure(answered(&*branch, counted).await), Some(ErrorKind::NotSupported));
+        assert_eq!(failure(query_rows(&*branch, counted).await), Some(ErrorKind::NotSupported));
         return Ok(());
     }
-    assert_eq!(failure(world.here().statement(&counted)), Some(ErrorKind::NotSupported));
+    assert_eq!(failure(world.first_site().statement(&counted)), Some(ErrorKind::NotSupported));
     assert_eq!(failure(branch.query(counted)), Some(ErrorKind::NotSupported));
     Ok(())
 }
 
-pub async fn texts(world: &World) -> TestResult {
-    if !answers(world) {
+pub async fn texts(world: &Fixture) -> TestResult {
+    if !executes_queries(world) {
         return Ok(());
     }
     let at = texts_table(world).await?;
@@ -188,47 +188,49 @@ pub async fn texts(world: &World) -> TestResult {
         (Comparison::GreaterOrEqual, |a, b| a >= b),
     ];
     for position in [1, 2] {
-        for nasty in NASTY {
-            for (how, holds) in signs {
-                let filter = vec![compare(how, of(&at, position), of_text(nasty))];
-                let got = ask(world, SiteQuery { filter, ..values(&at, vec![count()]) }).await?;
-                let want = 2 * NASTY.iter().filter(|s| holds(s, nasty)).count() as i64;
-                assert_eq!(got, [[Value::Int8(want)]], "{how:?} {nasty:?}");
+        for tricky in TRICKY_STRINGS {
+            for (operator, holds) in signs {
+                let filter = vec![compare(operator, column_ref(&at, position), text_literal(tricky))];
+                let got = run_query(world, SiteQuery { filter, ..values(&at, vec![count()]) }).await?;
+                let want = 2 * TRICKY_STRINGS.iter().filter(|s| holds(s, tricky)).count() as i64;
+                assert_eq!(got, [[Value::Int8(want)]], "{operator:?} {tricky:?}");
             }
         }
-        let list = vec![of_text("a"), of_text("\\"), of_text("x"), of_text("it's \"q\"")];
-        let within = SiteExpr::In(Box::new(of(&at, position)), list);
-        let got = ask(world, SiteQuery { filter: vec![within.clone()], ..values(&at, vec![count()]) }).await?;
+        let list = vec![text_literal("a"), text_literal("\\"), text_literal("x"), text_literal("it's \"q\"")];
+        let within = SiteExpr::In(Box::new(column_ref(&at, position)), list);
+        let got = run_query(world, SiteQuery { filter: vec![within.clone()], ..values(&at, vec![count()]) }).await?;
         assert_eq!(got, [[Value::Int8(6)]]);
         // NULL satisfies neither IN nor NOT IN.
         let filter = vec![SiteExpr::Not(Box::new(within))];
-        let got = ask(world, SiteQuery { filter, ..values(&at, vec![count()]) }).await?;
-        assert_eq!(got, [[Value::Int8(2 * NASTY.len() as i64 - 6)]]);
+        let got = run_query(world, SiteQuery { filter, ..values(&at, vec![count()]) }).await?;
+        assert_eq!(got, [[Value::Int8(2 * TRICKY_STRINGS.len() as i64 - 6)]]);
         // A long IN list.
-        let list = (0..3000).map(|n| of_text(&format!("x{n}"))).chain(["a", "\\", "Ä"].map(of_text)).collect();
-        let filter = vec![SiteExpr::In(Box::new(of(&at, position)), list)];
-        let got = ask(world, SiteQuery { filter, ..values(&at, vec![count()]) }).await?;
+        let list =
+            (0..3000).map(|n| text_literal(&format!("x{n}"))).chain(["a", "\\", "Ä"].map(text_literal)).collect();
+        let filter = vec![SiteExpr::In(Box::new(column_ref(&at, position)), list)];
+        let got = run_query(world, SiteQuery { filter, ..values(&at, vec![count()]) }).await?;
         assert_eq!(got, [[Value::Int8(6)]]);
-        let extremes = [Aggregate::Min, Aggregate::Max].map(|f| aggregate(f, Some(of(&at, position)), SqlType::Text));
-        let got = ask(world, SiteQuery { group: Some(vec![]), ..values(&at, extremes.to_vec()) }).await?;
+        let extremes =
+            [Aggregate::Min, Aggregate::Max].map(|f| aggregate(f, Some(column_ref(&at, position)), SqlType::Text));
+        let got = run_query(world, SiteQuery { group: Some(vec![]), ..values(&at, extremes.to_vec()) }).await?;
         assert_eq!(got, [[text(""), text("ä")]]);
     }
     // Computed text is compared in the same way.
     let case = SiteExpr::Case {
-        branches: vec![(SiteExpr::IsNull(Box::new(of(&at, 1))), of_text("NULL\\"))],
-        otherwise: Some(Box::new(of(&at, 1))),
+        branches: vec![(SiteExpr::IsNull(Box::new(column_ref(&at, 1))), text_literal("NULL\\"))],
+        otherwise: Some(Box::new(column_ref(&at, 1))),
         ty: SqlType::Text,
     };
-    let fallback = SiteExpr::Coalesce(vec![of(&at, 1), of_text("NULL\\")], SqlType::Text);
+    let fallback = SiteExpr::Coalesce(vec![column_ref(&at, 1), text_literal("NULL\\")], SqlType::Text);
     let filter = vec![equal(case.clone(), fallback.clone())];
-    let got = ask_sorted(world, SiteQuery { filter, ..values(&at, vec![case, fallback]) }).await?;
-    let all = NASTY.iter().chain(&NASTY).chain(&["NULL\\"]).map(|s| vec![text(s), text(s)]);
+    let got = run_query_sorted(world, SiteQuery { filter, ..values(&at, vec![case, fallback]) }).await?;
+    let all = TRICKY_STRINGS.iter().chain(&TRICKY_STRINGS).chain(&["NULL\\"]).map(|s| vec![text(s), text(s)]);
     assert_eq!(got, sorted(all.collect()));
     Ok(())
 }
 
-pub async fn patterns(world: &World) -> TestResult {
-    if !answers(world) {
+pub async fn patterns(world: &Fixture) -> TestResult {
+    if !executes_queries(world) {
         return Ok(());
     }
     let at = texts_table(world).await?;
@@ -243,55 +245,59 @@ pub async fn patterns(world: &World) -> TestResult {
         ("a:%", &["a:b ? -- /* # `"]),
         ("", &[""]),
     ] {
-        let like = SiteExpr::Like(Box::new(of(&at, 1)), Box::new(of_text(pattern)));
-        let got = ask_sorted(world, SiteQuery { filter: vec![like], ..values(&at, vec![of(&at, 2)]) }).await?;
+        let like = SiteExpr::Like(Box::new(column_ref(&at, 1)), Box::new(text_literal(pattern)));
+        let got =
+            run_query_sorted(world, SiteQuery { filter: vec![like], ..values(&at, vec![column_ref(&at, 2)]) }).await?;
         let want = want.iter().flat_map(|s| [vec![text(s)], vec![text(s)]]).collect();
         assert_eq!(got, sorted(want), "{pattern:?}");
     }
     Ok(())
 }
 
-pub async fn groups(world: &World) -> TestResult {
-    if !answers(world) {
+pub async fn groups(world: &Fixture) -> TestResult {
+    if !executes_queries(world) {
         return Ok(());
     }
     let at = texts_table(world).await?;
     let each = |n: i64, null: i64| -> Vec<Row> {
-        let texts = NASTY.iter().map(|s| vec![text(s), Value::Int8(n)]);
+        let texts = TRICKY_STRINGS.iter().map(|s| vec![text(s), Value::Int8(n)]);
         sorted(texts.chain([vec![Value::Null, Value::Int8(null)]]).collect())
     };
     for position in [1, 2] {
-        let got = ask_sorted(world, grouped(&at, vec![of(&at, position)], vec![count()])).await?;
+        let got = run_query_sorted(world, grouped(&at, vec![column_ref(&at, position)], vec![count()])).await?;
         assert_eq!(got, each(2, 1));
-        let got =
-            ask(world, SiteQuery { group: Some(vec![]), ..values(&at, vec![different(of(&at, position))]) }).await?;
-        assert_eq!(got, [[Value::Int8(NASTY.len() as i64)]]);
+        let got = run_query(
+            world,
+            SiteQuery { group: Some(vec![]), ..values(&at, vec![count_distinct(column_ref(&at, position))]) },
+        )
+        .await?;
+        assert_eq!(got, [[Value::Int8(TRICKY_STRINGS.len() as i64)]]);
         // HAVING conditions on grouping keys and on aggregates.
-        let key = SiteExpr::Coalesce(vec![of(&at, position), of_text("none")], SqlType::Text);
+        let key = SiteExpr::Coalesce(vec![column_ref(&at, position), text_literal("none")], SqlType::Text);
         let having = vec![SiteExpr::Or(vec![
-            equal(key.clone(), of_text("a ")),
+            equal(key.clone(), text_literal("a ")),
             equal(count(), SiteExpr::Value(SqlType::Int8, Value::Int8(1))),
         ])];
-        let got = ask_sorted(world, SiteQuery { having, ..grouped(&at, vec![key], vec![count()]) }).await?;
+        let got = run_query_sorted(world, SiteQuery { having, ..grouped(&at, vec![key], vec![count()]) }).await?;
         assert_eq!(got, [[text("a "), Value::Int8(2)], [text("none"), Value::Int8(1)]]);
     }
     // DISTINCT.
-    let distinct = grouped(&at, vec![of(&at, 2), SiteExpr::IsNull(Box::new(of(&at, 1)))], vec![]);
-    assert_eq!(ask(world, distinct).await?.len(), NASTY.len() + 1);
+    let distinct = grouped(&at, vec![column_ref(&at, 2), SiteExpr::IsNull(Box::new(column_ref(&at, 1)))], vec![]);
+    assert_eq!(run_query(world, distinct).await?.len(), TRICKY_STRINGS.len() + 1);
     // Count the groups.
-    let counted = SiteQuery { outputs: vec![], ..grouped(&at, vec![of(&at, 1)], vec![]) };
+    let counted = SiteQuery { outputs: vec![], ..grouped(&at, vec![column_ref(&at, 1)], vec![]) };
     let branch = world.begin(Isolation::ReadCommitted).await?;
     let batches: Vec<_> = branch.query(counted)?.try_collect().await?;
-    assert_eq!(batches.iter().map(|b| b.num_rows()).sum::<usize>(), NASTY.len() + 1);
+    assert_eq!(batches.iter().map(|b| b.num_rows()).sum::<usize>(), TRICKY_STRINGS.len() + 1);
     Ok(())
 }
 
-pub async fn orders(world: &World) -> TestResult {
-    if !answers(world) {
+pub async fn orders(world: &Fixture) -> TestResult {
+    if !executes_queries(world) {
         return Ok(());
     }
     let at = texts_table(world).await?;
-    let mut texts: Vec<&str> = NASTY.to_vec();
+    let mut texts: Vec<&str> = TRICKY_STRINGS.to_vec();
     texts.sort_unstable();
     let ascending: Vec<Value> = texts.iter().flat_map(|s| [text(s), text(s)]).collect();
     for descending in [false, true] {
@@ -301,27 +307,29 @@ pub async fn orders(world: &World) -> TestResult {
                 want.reverse();
             }
             want.insert(if nulls_first { 0 } else { want.len() }, Value::Null);
-            let order = vec![SortKey { expr: of(&at, 2), descending, nulls_first }];
-            let ordered = SiteQuery { order, ..values(&at, vec![of(&at, 2)]) };
+            let order = vec![SortKey { expr: column_ref(&at, 2), descending, nulls_first }];
+            let ordered = SiteQuery { order, ..values(&at, vec![column_ref(&at, 2)]) };
             let all = |rows: Vec<Row>| rows.into_iter().flatten().collect::<Vec<_>>();
-            assert_eq!(all(ask(world, ordered.clone()).await?), want);
+            assert_eq!(all(run_query(world, ordered.clone()).await?), want);
             let first = SiteQuery { limit: Some(5), ..ordered.clone() };
-            assert_eq!(all(ask(world, first).await?), want[..5]);
+            assert_eq!(all(run_query(world, first).await?), want[..5]);
             let later = SiteQuery { limit: Some(4), offset: 20, ..ordered.clone() };
-            assert_eq!(all(ask(world, later).await?), want[20..24]);
-            assert_eq!(all(ask(world, SiteQuery { offset: 22, ..ordered }).await?), want[22..]);
+            assert_eq!(all(run_query(world, later).await?), want[20..24]);
+            assert_eq!(all(run_query(world, SiteQuery { offset: 22, ..ordered }).await?), want[22..]);
         }
     }
     // Sort groups by an aggregate.
-    let largest = aggregate(Aggregate::Max, Some(of(&at, 0)), SqlType::Int4);
+    let largest = aggregate(Aggregate::Max, Some(column_ref(&at, 0)), SqlType::Int4);
     let order = vec![SortKey { expr: largest.clone(), descending: true, nulls_first: false }];
-    let got = ask(world, SiteQuery { order, limit: Some(2), ..grouped(&at, vec![of(&at, 2)], vec![largest]) }).await?;
+    let got =
+        run_query(world, SiteQuery { order, limit: Some(2), ..grouped(&at, vec![column_ref(&at, 2)], vec![largest]) })
+            .await?;
     assert_eq!(got, [[Value::Null, Value::Int4(100)], [text("100%_"), Value::Int4(23)]]);
     Ok(())
 }
 
 /// `(id int primary key, i2, i4, i8, n numeric(12,3), m numeric, f4, f8)`
-async fn numbers_table(world: &World) -> Result<Replica> {
+async fn numbers_table(world: &Fixture) -> Result<Replica> {
     let types = [
         SqlType::Int2,
         SqlType::Int4,
@@ -353,35 +361,43 @@ async fn numbers_table(world: &World) -> Result<Replica> {
     Ok(at)
 }
 
-pub async fn numbers(world: &World) -> TestResult {
-    if !answers(world) {
+pub async fn numbers(world: &Fixture) -> TestResult {
+    if !executes_queries(world) {
         return Ok(());
     }
     let at = numbers_table(world).await?;
-    let smallest = |n: i64| equal(of(&at, 0), int(n as i32));
+    let smallest = |n: i64| equal(column_ref(&at, 0), int(n as i32));
     // An overflow is an error, both in the select list and in a condition.
     let one = |ty: &SqlType| constant(ty.clone(), "1");
     for (position, largest) in [(1, 32766i64), (2, 2_147_483_646), (3, 9_223_372_036_854_775_806)] {
         let ty = at.table.columns[position].ty.clone();
-        let less = computed(Arithmetic::Subtract, of(&at, position), one(&ty)?, ty.clone());
+        let less = computed(Arithmetic::Subtract, column_ref(&at, position), one(&ty)?, ty.clone());
         let query = SiteQuery { filter: vec![smallest(1)], ..values(&at, vec![less.clone()]) };
-        assert_eq!(ask(world, query.clone()).await?, [[parse(&ty, &largest.to_string())?]]);
-        let beyond = computed(Arithmetic::Add, of(&at, position), one(&ty)?, ty.clone());
+        assert_eq!(run_query(world, query.clone()).await?, [[parse(&ty, &largest.to_string())?]]);
+        let beyond = computed(Arithmetic::Add, column_ref(&at, position), one(&ty)?, ty.clone());
         for outside in [
             SiteQuery { filter: vec![smallest(2)], ..values(&at, vec![less.clone()]) },
             SiteQuery { filter: vec![smallest(1)], ..values(&at, vec![beyond.clone()]) },
             SiteQuery { filter: vec![equal(beyond, one(&ty)?)], ..values(&at, vec![count()]) },
             SiteQuery {
                 filter: vec![smallest(2)],
-                ..values(&at, vec![computed(Arithmetic::Multiply, of(&at, position), of(&at, position), ty.clone())])
+                ..values(
+                    &at,
+                    vec![computed(
+                        Arithmetic::Multiply,
+                        column_ref(&at, position),
+                        column_ref(&at, position),
+                        ty.clone(),
+                    )],
+                )
             },
         ] {
-            assert_eq!(failure(ask(world, outside).await), Some(ErrorKind::NumericOutOfRange), "{ty}");
+            assert_eq!(failure(run_query(world, outside).await), Some(ErrorKind::NumericOutOfRange), "{ty}");
         }
     }
     // Sums have a wider type than their argument.
     let wide = |p, s| SqlType::Numeric(Some((p, s)));
-    let sum = |position: usize, ty: SqlType| aggregate(Aggregate::Sum, Some(of(&at, position)), ty);
+    let sum = |position: usize, ty: SqlType| aggregate(Aggregate::Sum, Some(column_ref(&at, position)), ty);
     let sums = vec![
         sum(1, SqlType::Int8),
         sum(2, SqlType::Int8),
@@ -389,7 +405,7 @@ pub async fn numbers(world: &World) -> TestResult {
         sum(4, wide(22, 3)),
         sum(5, SqlType::Numeric(None)),
     ];
-    let got = ask(world, SiteQuery { group: Some(vec![]), ..values(&at, sums.clone()) }).await?;
+    let got = run_query(world, SiteQuery { group: Some(vec![]), ..values(&at, sums.clone()) }).await?;
     let want: Result<Row> = sums
         .iter()
         .zip(["-8", "-8", "-8", "-7.125", "1234567890123456781.5123456788"])
@@ -397,44 +413,52 @@ pub async fn numbers(world: &World) -> TestResult {
         .collect();
     assert_eq!(got, [want?]);
     // Decimal arithmetic is exact, with no rounding or truncation.
-    let n = || of(&at, 4);
+    let n = || column_ref(&at, 4);
     let product = computed(Arithmetic::Multiply, n(), n(), wide(25, 6));
-    let total =
-        computed(Arithmetic::Add, product.clone(), SiteExpr::Widen(Box::new(of(&at, 3)), wide(38, 6)), wide(38, 6));
-    let got = ask(world, SiteQuery { order: vec![up(of(&at, 0))], ..values(&at, vec![product, total]) }).await?;
+    let total = computed(
+        Arithmetic::Add,
+        product.clone(),
+        SiteExpr::Widen(Box::new(column_ref(&at, 3)), wide(38, 6)),
+        wide(38, 6),
+    );
+    let got = run_query(
+        world,
+        SiteQuery { order: vec![sort_ascending(column_ref(&at, 0))], ..values(&at, vec![product, total]) },
+    )
+    .await?;
     let exact = |text: &str, p| parse(&wide(p, 6), text);
     assert_eq!(got[0], [exact("50.765625", 25)?, exact("43.765625", 38)?]);
     assert_eq!(got[1], [exact("999999999998000000.000001", 25)?, exact("10223372036852775807.000001", 38)?]);
     assert_eq!(got[4], [Value::Null, Value::Null]);
     // Numeric comparisons, including between different types.
     for (filter, want) in [
-        (compare(Comparison::Less, of(&at, 5), constant(SqlType::Numeric(None), "0")?), 2),
-        (equal(of(&at, 5), constant(SqlType::Numeric(None), "1234567890123456789.0123456789")?), 1),
-        (equal(of(&at, 3), constant(SqlType::Int8, "-9223372036854775808")?), 1),
-        (compare(Comparison::Greater, of(&at, 3), constant(wide(38, 1), "9223372036854775806.9")?), 1),
-        (compare(Comparison::Greater, of(&at, 4), of(&at, 3)), 1),
-        (equal(of(&at, 6), constant(SqlType::Float4, "0.1")?), 1),
-        (equal(of(&at, 7), constant(SqlType::Float8, "0.1")?), 1),
-        (equal(SiteExpr::Widen(Box::new(of(&at, 6)), SqlType::Float8), of(&at, 7)), 1),
-        (compare(Comparison::Greater, of(&at, 7), constant(SqlType::Float8, "1e299")?), 1),
+        (compare(Comparison::Less, column_ref(&at, 5), constant(SqlType::Numeric(None), "0")?), 2),
+        (equal(column_ref(&at, 5), constant(SqlType::Numeric(None), "1234567890123456789.0123456789")?), 1),
+        (equal(column_ref(&at, 3), constant(SqlType::Int8, "-9223372036854775808")?), 1),
+        (compare(Comparison::Greater, column_ref(&at, 3), constant(wide(38, 1), "9223372036854775806.9")?), 1),
+        (compare(Comparison::Greater, column_ref(&at, 4), column_ref(&at, 3)), 1),
+        (equal(column_ref(&at, 6), constant(SqlType::Float4, "0.1")?), 1),
+        (equal(column_ref(&at, 7), constant(SqlType::Float8, "0.1")?), 1),
+        (equal(SiteExpr::Widen(Box::new(column_ref(&at, 6)), SqlType::Float8), column_ref(&at, 7)), 1),
+        (compare(Comparison::Greater, column_ref(&at, 7), constant(SqlType::Float8, "1e299")?), 1),
     ] {
-        let got = ask(world, SiteQuery { filter: vec![filter.clone()], ..values(&at, vec![count()]) }).await?;
+        let got = run_query(world, SiteQuery { filter: vec![filter.clone()], ..values(&at, vec![count()]) }).await?;
         assert_eq!(got, [[Value::Int8(want)]], "{filter:?}");
     }
     // Floating point.
     let extremes = vec![
-        aggregate(Aggregate::Max, Some(of(&at, 6)), SqlType::Float4),
-        aggregate(Aggregate::Min, Some(of(&at, 7)), SqlType::Float8),
-        aggregate(Aggregate::Sum, Some(of(&at, 7)), SqlType::Float8),
+        aggregate(Aggregate::Max, Some(column_ref(&at, 6)), SqlType::Float4),
+        aggregate(Aggregate::Min, Some(column_ref(&at, 7)), SqlType::Float8),
+        aggregate(Aggregate::Sum, Some(column_ref(&at, 7)), SqlType::Float8),
     ];
-    let got = ask(world, SiteQuery { group: Some(vec![]), ..values(&at, extremes) }).await?;
+    let got = run_query(world, SiteQuery { group: Some(vec![]), ..values(&at, extremes) }).await?;
     assert_eq!(got, [[Value::Float4(1e30), Value::Float8(-0.1), Value::Float8(1e300)]]);
     Ok(())
 }
 
 /// Checks values of every comparable type as constants, and in conditions, groups, sorts, min/max and expressions.
-pub async fn values_of_every_kind(world: &World) -> TestResult {
-    if !answers(world) {
+pub async fn values_of_every_kind(world: &Fixture) -> TestResult {
+    if !executes_queries(world) {
         return Ok(());
     }
     // Each pair is in ascending order.
@@ -461,24 +485,26 @@ pub async fn values_of_every_kind(world: &World) -> TestResult {
     };
     world.write(&at, vec![row(1, 0)?, row(2, 1)?, row(3, 1)?, row(4, 2)?]).await?;
     for (n, (ty, written)) in kinds.iter().enumerate() {
-        let here = || of(&at, n + 1);
+        let here = || column_ref(&at, n + 1);
         let [low, high] = [parse(ty, written[0])?, parse(ty, written[1])?];
-        let [least, most] = [SiteExpr::Value(ty.clone(), low.clone()), constant(ty.clone(), written[1])?];
-        let counted =
-            async |filter: SiteExpr| ask(world, SiteQuery { filter: vec![filter], ..values(&at, vec![count()]) }).await;
-        assert_eq!(counted(equal(here(), most.clone())).await?, [[Value::Int8(2)]], "{ty}");
-        assert_eq!(counted(compare(Comparison::Less, least.clone(), here())).await?, [[Value::Int8(2)]], "{ty}");
-        let within = SiteExpr::In(Box::new(here()), vec![least.clone(), SiteExpr::Value(ty.clone(), Value::Null)]);
+        let [low_literal, high_literal] = [SiteExpr::Value(ty.clone(), low.clone()), constant(ty.clone(), written[1])?];
+        let counted = async |filter: SiteExpr| {
+            run_query(world, SiteQuery { filter: vec![filter], ..values(&at, vec![count()]) }).await
+        };
+        assert_eq!(counted(equal(here(), high_literal.clone())).await?, [[Value::Int8(2)]], "{ty}");
+        assert_eq!(counted(compare(Comparison::Less, low_literal.clone(), here())).await?, [[Value::Int8(2)]], "{ty}");
+        let within =
+            SiteExpr::In(Box::new(here()), vec![low_literal.clone(), SiteExpr::Value(ty.clone(), Value::Null)]);
         assert_eq!(counted(within).await?, [[Value::Int8(1)]], "{ty}");
-        let got = ask_sorted(world, grouped(&at, vec![here()], vec![count()])).await?;
+        let got = run_query_sorted(world, grouped(&at, vec![here()], vec![count()])).await?;
         let want = [(low.clone(), 1), (high.clone(), 2), (Value::Null, 1)];
         assert_eq!(got, sorted(want.map(|(v, n)| vec![v, Value::Int8(n)]).to_vec()), "{ty}");
         // Computed values have the requested type.
-        let fallback = SiteExpr::Coalesce(vec![here(), least.clone()], ty.clone());
-        let is_least = equal(here(), least.clone());
-        let case = SiteExpr::Case { branches: vec![(is_least, most)], otherwise: None, ty: ty.clone() };
-        let query = SiteQuery { order: vec![up(of(&at, 0))], ..values(&at, vec![fallback, case]) };
-        let got = ask(world, query).await?;
+        let fallback = SiteExpr::Coalesce(vec![here(), low_literal.clone()], ty.clone());
+        let is_least = equal(here(), low_literal.clone());
+        let case = SiteExpr::Case { branches: vec![(is_least, high_literal)], otherwise: None, ty: ty.clone() };
+        let query = SiteQuery { order: vec![sort_ascending(column_ref(&at, 0))], ..values(&at, vec![fallback, case]) };
+        let got = run_query(world, query).await?;
         let want = [
             [low.clone(), high.clone()],
             [high.clone(), Value::Null],
@@ -492,16 +518,17 @@ pub async fn values_of_every_kind(world: &World) -> TestResult {
             _ => [Aggregate::Min, Aggregate::Max],
         };
         let extremes = functions.map(|f| aggregate(f, Some(here()), ty.clone())).to_vec();
-        let got = ask(world, SiteQuery { group: Some(vec![]), ..values(&at, extremes) }).await?;
+        let got = run_query(world, SiteQuery { group: Some(vec![]), ..values(&at, extremes) }).await?;
         assert_eq!(got, [[low, high]], "{ty}");
     }
     // Conditions as values, with three-valued logic.
-    let truth = of(&at, 1);
+    let truth = column_ref(&at, 1);
     let unlike = SiteExpr::Not(Box::new(truth.clone()));
     let both = SiteExpr::And(vec![truth.clone(), unlike.clone()]);
     let either = SiteExpr::Or(vec![truth, unlike.clone()]);
-    let query = SiteQuery { order: vec![up(of(&at, 0))], ..values(&at, vec![unlike, both, either]) };
-    let got = ask(world, query).await?;
+    let query =
+        SiteQuery { order: vec![sort_ascending(column_ref(&at, 0))], ..values(&at, vec![unlike, both, either]) };
+    let got = run_query(world, query).await?;
     let [yes, no] = [Value::Bool(true), Value::Bool(false)];
     assert_eq!(got[0], [yes.clone(), no.clone(), yes.clone()]);
     assert_eq!(got[1], [no.clone(), no, yes]);
@@ -509,8 +536,8 @@ pub async fn values_of_every_kind(world: &World) -> TestResult {
     Ok(())
 }
 
-pub async fn joins(world: &World) -> TestResult {
-    if !answers(world) {
+pub async fn joins(world: &Fixture) -> TestResult {
+    if !executes_queries(world) {
         return Ok(());
     }
     let (one, other) = (texts_table(world).await?, texts_table(world).await?);
@@ -522,51 +549,55 @@ pub async fn joins(world: &World) -> TestResult {
         query.sources.push(Source { replica: other.clone(), beside: vec![], join });
         query
     };
-    let on = vec![equal(of(&one, 1), right(2))];
-    let pairs = 4 * NASTY.len() as i64;
-    let got = ask(world, joined(SourceJoin::Inner(on.clone()))).await?;
+    let on = vec![equal(column_ref(&one, 1), right(2))];
+    let pairs = 4 * TRICKY_STRINGS.len() as i64;
+    let got = run_query(world, joined(SourceJoin::Inner(on.clone()))).await?;
     assert_eq!(got, [[Value::Int8(pairs), Value::Int8(pairs)]]);
-    let got = ask(world, joined(SourceJoin::Left(on.clone()))).await?;
+    let got = run_query(world, joined(SourceJoin::Left(on.clone()))).await?;
     assert_eq!(got, [[Value::Int8(pairs + 1), Value::Int8(pairs)]]);
-    let none = on.into_iter().chain([equal(right(1), of_text("A"))]).collect();
-    let got = ask(world, joined(SourceJoin::Left(none))).await?;
+    let none = on.into_iter().chain([equal(right(1), text_literal("A"))]).collect();
+    let got = run_query(world, joined(SourceJoin::Left(none))).await?;
     assert_eq!(got, [[Value::Int8(23 + 4), Value::Int8(4)]]);
     // NULLs from an outer join sort last, even if the column is declared NOT NULL.
-    let mut query = values(&one, vec![of(&one, 0), right(0)]);
-    let on = vec![equal(of(&one, 0), right(0)), compare(Comparison::Less, right(0), int(2))];
+    let mut query = values(&one, vec![column_ref(&one, 0), right(0)]);
+    let on = vec![equal(column_ref(&one, 0), right(0)), compare(Comparison::Less, right(0), int(2))];
     query.sources.push(Source { replica: other.clone(), beside: vec![], join: SourceJoin::Left(on) });
-    let query = SiteQuery { order: vec![up(right(0)), up(of(&one, 0))], limit: Some(3), ..query };
-    let got = ask(world, query).await?;
+    let query = SiteQuery {
+        order: vec![sort_ascending(right(0)), sort_ascending(column_ref(&one, 0))],
+        limit: Some(3),
+        ..query
+    };
+    let got = run_query(world, query).await?;
     let row = |a: i32, b: Value| vec![Value::Int4(a), b];
     assert_eq!(got, [row(0, Value::Int4(0)), row(1, Value::Int4(1)), row(2, Value::Null)]);
     // A cross join.
-    let got = ask(world, joined(SourceJoin::Inner(vec![]))).await?;
+    let got = run_query(world, joined(SourceJoin::Inner(vec![]))).await?;
     assert_eq!(got, [[Value::Int8(625), Value::Int8(625)]]);
     Ok(())
 }
 
 /// Checks aggregates over no rows.
-pub async fn no_rows(world: &World) -> TestResult {
-    if !answers(world) {
+pub async fn no_rows(world: &Fixture) -> TestResult {
+    if !executes_queries(world) {
         return Ok(());
     }
     let at = world.accounts(3).await?;
-    let nothing = vec![compare(Comparison::Less, of(&at, 0), int(0))];
+    let nothing = vec![compare(Comparison::Less, column_ref(&at, 0), int(0))];
     let aggregates = vec![
         count(),
-        aggregate(Aggregate::Sum, Some(of(&at, 2)), SqlType::Numeric(Some((38, 0)))),
-        aggregate(Aggregate::Max, Some(of(&at, 1)), SqlType::Text),
-        different(of(&at, 1)),
+        aggregate(Aggregate::Sum, Some(column_ref(&at, 2)), SqlType::Numeric(Some((38, 0)))),
+        aggregate(Aggregate::Max, Some(column_ref(&at, 1)), SqlType::Text),
+        count_distinct(column_ref(&at, 1)),
     ];
     let all = SiteQuery { filter: nothing.clone(), group: Some(vec![]), ..values(&at, aggregates.clone()) };
-    assert_eq!(ask(world, all.clone()).await?, [[Value::Int8(0), Value::Null, Value::Null, Value::Int8(0)]]);
+    assert_eq!(run_query(world, all.clone()).await?, [[Value::Int8(0), Value::Null, Value::Null, Value::Int8(0)]]);
     let having = vec![compare(Comparison::Greater, count(), SiteExpr::Value(SqlType::Int8, Value::Int8(0)))];
-    assert!(ask(world, SiteQuery { having, ..all.clone() }).await?.is_empty());
-    let by_key = SiteQuery { filter: nothing.clone(), ..grouped(&at, vec![of(&at, 1)], aggregates) };
-    assert!(ask(world, by_key).await?.is_empty());
+    assert!(run_query(world, SiteQuery { having, ..all.clone() }).await?.is_empty());
+    let by_key = SiteQuery { filter: nothing.clone(), ..grouped(&at, vec![column_ref(&at, 1)], aggregates) };
+    assert!(run_query(world, by_key).await?.is_empty());
     // An empty grouping yields one row even without an aggregate.
     let constant = SiteQuery { filter: nothing, group: Some(vec![]), ..values(&at, vec![int(5)]) };
-    assert_eq!(ask(world, constant.clone()).await?, [[Value::Int4(5)]]);
+    assert_eq!(run_query(world, constant.clone()).await?, [[Value::Int4(5)]]);
     let branch = world.begin(Isolation::ReadCommitted).await?;
     let batches: Vec<_> = branch.query(SiteQuery { outputs: vec![], ..constant })?.try_collect().await?;
     assert_eq!(batches.iter().map(|b| b.num_rows()).sum::<usize>(), 1);
@@ -574,8 +605,8 @@ pub async fn no_rows(world: &World) -> TestResult {
 }
 
 /// Checks strings that differ only after the prefix that a server may compare.
-pub async fn long_texts(world: &World) -> TestResult {
-    if !answers(world) {
+pub async fn long_texts(world: &Fixture) -> TestResult {
+    if !executes_queries(world) {
         return Ok(());
     }
     let columns = vec![column(1, "id", SqlType::Int4, true), column(2, "s", SqlType::Text, false)];
@@ -583,16 +614,20 @@ pub async fn long_texts(world: &World) -> TestResult {
     let long = |end: &str| format!("{}{end}", "x".repeat(10_000));
     let row = |(n, end): (usize, &&str)| RowChange::Insert(vec![Value::Int4(n as i32), text(&long(end))]);
     world.write(&at, ["b", "a", "b", "a "].iter().enumerate().map(row).collect()).await?;
-    let got = ask_sorted(world, grouped(&at, vec![of(&at, 1)], vec![count()])).await?;
+    let got = run_query_sorted(world, grouped(&at, vec![column_ref(&at, 1)], vec![count()])).await?;
     let group = |end: &str, n: i64| vec![text(&long(end)), Value::Int8(n)];
     assert_eq!(got, sorted(vec![group("a", 1), group("a ", 1), group("b", 2)]));
-    let outputs = vec![different(of(&at, 1)), aggregate(Aggregate::Max, Some(of(&at, 1)), SqlType::Text)];
-    let got = ask(world, SiteQuery { group: Some(vec![]), ..values(&at, outputs) }).await?;
+    let outputs =
+        vec![count_distinct(column_ref(&at, 1)), aggregate(Aggregate::Max, Some(column_ref(&at, 1)), SqlType::Text)];
+    let got = run_query(world, SiteQuery { group: Some(vec![]), ..values(&at, outputs) }).await?;
     assert_eq!(got, [[Value::Int8(3), text(&long("b"))]]);
     // The site must either sort correctly or reject the query.
-    let ordered =
-        SiteQuery { order: vec![up(of(&at, 1)), up(of(&at, 0))], limit: Some(3), ..values(&at, vec![of(&at, 0)]) };
-    match ask(world, ordered).await {
+    let ordered = SiteQuery {
+        order: vec![sort_ascending(column_ref(&at, 1)), sort_ascending(column_ref(&at, 0))],
+        limit: Some(3),
+        ..values(&at, vec![column_ref(&at, 0)])
+    };
+    match run_query(world, ordered).await {
         Ok(rows) => assert_eq!(rows, [1, 3, 0].map(|id| vec![Value::Int4(id)])),
         Err(error) => assert_eq!(error.kind(), ErrorKind::NotSupported),
     }

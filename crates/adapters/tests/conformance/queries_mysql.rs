@@ -1,10 +1,10 @@
 //! Tests of queries at MySQL sites: the exact SQL text, and tables with their own collations.
 
 use crate::faults::adopted;
+use crate::fixture::{Fixture, TestResult, begin, column, failure, insert, key, mysql, table, text};
 use crate::maria::Maria;
-use crate::queries::{aggregate, answered, compare, count, equal, of, of_text, values, whole};
-use crate::reads::large;
-use crate::world::{TestResult, World, begin, column, failure, insert, key, mysql, table, text};
+use crate::queries::{aggregate, column_ref, compare, count, equal, query_rows, select_all, text_literal, values};
+use crate::reads::create_large_table;
 use atoll_model::{ErrorKind, FragmentId, Row, SiteId, SqlType, Table, Value};
 use atoll_ports::query::{Aggregate, Arithmetic, Comparison, SiteExpr, SiteQuery, SortKey, Source, SourceJoin};
 use atoll_ports::site::{Isolation, Replica, Site};
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Returns a replica of `(id int primary key, s text, v varchar(20), n numeric(10,2), big numeric, b bool, c char(3))`
 /// as fragment 7.
-fn copy(adopted_as: Option<&str>) -> Replica {
+fn things_replica(adopted_as: Option<&str>) -> Replica {
     let columns = vec![
         column(1, "id", SqlType::Int4, true),
         column(2, "s", SqlType::Text, false),
@@ -38,47 +38,55 @@ fn site() -> atoll_model::Result<Arc<dyn Site>> {
 }
 
 #[test]
-fn statements() -> TestResult {
+fn generates_expected_sql() -> TestResult {
     let site = site()?;
-    let (own, other) = (copy(None), copy(Some("shop.Things")));
-    let exactly = |at: &Replica, filter: SiteExpr| SiteQuery { filter: vec![filter], ..values(at, vec![of(at, 0)]) };
+    let (own, other) = (things_replica(None), things_replica(Some("shop.Things")));
+    let exactly =
+        |at: &Replica, filter: SiteExpr| SiteQuery { filter: vec![filter], ..values(at, vec![column_ref(at, 0)]) };
     let sort = |expr: SiteExpr, descending: bool, nulls_first: bool| SortKey { expr, descending, nulls_first };
     let multiplied = |at: &Replica, position: usize| {
         let ty = SqlType::Numeric(Some((38, 4)));
-        SiteExpr::Arithmetic(Arithmetic::Multiply, Box::new(of(at, position)), Box::new(of(at, position)), ty)
+        SiteExpr::Arithmetic(
+            Arithmetic::Multiply,
+            Box::new(column_ref(at, position)),
+            Box::new(column_ref(at, position)),
+            ty,
+        )
     };
-    let like = |at: &Replica, pattern: &str| SiteExpr::Like(Box::new(of(at, 1)), Box::new(of_text(pattern)));
-    let mut joined = values(&own, vec![of(&own, 0), SiteExpr::Column { source: 1, position: 2, ty: SqlType::Text }]);
+    let like =
+        |at: &Replica, pattern: &str| SiteExpr::Like(Box::new(column_ref(at, 1)), Box::new(text_literal(pattern)));
+    let mut joined =
+        values(&own, vec![column_ref(&own, 0), SiteExpr::Column { source: 1, position: 2, ty: SqlType::Text }]);
     joined.sources.push(Source {
         replica: other.clone(),
         beside: vec![],
         join: SourceJoin::Left(vec![equal(
-            of(&own, 2),
+            column_ref(&own, 2),
             SiteExpr::Column { source: 1, position: 2, ty: SqlType::Text },
         )]),
     });
     let having = |at: &Replica| SiteQuery {
-        group: Some(vec![of(at, 1)]),
-        having: vec![compare(Comparison::Greater, of(at, 1), of_text("x"))],
-        ..values(at, vec![of(at, 1), count()])
+        group: Some(vec![column_ref(at, 1)]),
+        having: vec![compare(Comparison::Greater, column_ref(at, 1), text_literal("x"))],
+        ..values(at, vec![column_ref(at, 1), count()])
     };
     let sum = SiteExpr::Arithmetic(
         Arithmetic::Add,
-        Box::new(of(&own, 0)),
+        Box::new(column_ref(&own, 0)),
         Box::new(SiteExpr::Value(SqlType::Int4, Value::Int4(-1))),
         SqlType::Int4,
     );
     for (query, want) in [
         (
-            exactly(&own, equal(of(&own, 1), of_text("it's"))),
+            exactly(&own, equal(column_ref(&own, 1), text_literal("it's"))),
             "SELECT s0.`c1` FROM `app`.`f7` s0 WHERE (s0.`c2` = 'it''s')",
         ),
         (
-            exactly(&own, equal(of(&own, 1), of_text("a\\"))),
+            exactly(&own, equal(column_ref(&own, 1), text_literal("a\\"))),
             "SELECT s0.`c1` FROM `app`.`f7` s0 WHERE (s0.`c2` = X'615c')",
         ),
         (
-            exactly(&other, equal(of(&other, 1), of_text("a"))),
+            exactly(&other, equal(column_ref(&other, 1), text_literal("a"))),
             "SELECT s0.`id` FROM `shop`.`Things` s0 WHERE (CAST(s0.`s` AS BINARY) = 'a')",
         ),
         (exactly(&own, like(&own, "a%")), "SELECT s0.`c1` FROM `app`.`f7` s0 WHERE (s0.`c2` LIKE 'a%' ESCAPE X'5C')"),
@@ -88,28 +96,28 @@ fn statements() -> TestResult {
              LIKE CONVERT(X'615c5f' USING utf8mb4) COLLATE utf8mb4_bin ESCAPE X'5C')",
         ),
         (
-            exactly(&other, of(&other, 5)),
+            exactly(&other, column_ref(&other, 5)),
             "SELECT s0.`id` FROM `shop`.`Things` s0 WHERE (CASE WHEN s0.`b` IN (0, 1) OR s0.`b` IS NULL THEN s0.`b` \
              ELSE 9223372036854775807 + s0.`b` * s0.`b` END)",
         ),
         (
             SiteQuery {
-                order: vec![sort(of(&own, 2), false, false), sort(of(&own, 0), true, true)],
+                order: vec![sort(column_ref(&own, 2), false, false), sort(column_ref(&own, 0), true, true)],
                 limit: Some(5),
                 offset: 2,
-                ..values(&own, vec![of(&own, 0)])
+                ..values(&own, vec![column_ref(&own, 0)])
             },
             "SELECT s0.`c1` FROM `app`.`f7` s0 ORDER BY s0.`c3` IS NULL, s0.`c3`, s0.`c1` DESC LIMIT 5 OFFSET 2",
         ),
         (
             SiteQuery {
                 order: vec![
-                    sort(of(&own, 2), true, true),
-                    sort(of(&own, 3), true, false),
-                    sort(of(&own, 5), false, true),
+                    sort(column_ref(&own, 2), true, true),
+                    sort(column_ref(&own, 3), true, false),
+                    sort(column_ref(&own, 5), false, true),
                 ],
                 offset: 2,
-                ..values(&own, vec![of(&own, 0)])
+                ..values(&own, vec![column_ref(&own, 0)])
             },
             "SELECT s0.`c1` FROM `app`.`f7` s0 ORDER BY s0.`c3` IS NULL DESC, s0.`c3` DESC, s0.`c4` DESC, s0.`c6` \
              LIMIT 18446744073709551615 OFFSET 2",
@@ -123,11 +131,14 @@ fn statements() -> TestResult {
             "SELECT s0.`c2`, count(*), s0.`c2` AS atoll_k0 FROM `app`.`f7` s0 GROUP BY sha2(s0.`c2`, 256) HAVING (atoll_k0 > 'x')",
         ),
         (
-            SiteQuery { group: Some(vec![of(&other, 2)]), ..values(&other, vec![of(&other, 2), count()]) },
+            SiteQuery {
+                group: Some(vec![column_ref(&other, 2)]),
+                ..values(&other, vec![column_ref(&other, 2), count()])
+            },
             "SELECT s0.`v`, count(*) FROM `shop`.`Things` s0 GROUP BY CAST(s0.`v` AS BINARY)",
         ),
         (
-            SiteQuery { group: Some(vec![]), outputs: vec![], ..whole(&own) },
+            SiteQuery { group: Some(vec![]), outputs: vec![], ..select_all(&own) },
             "SELECT count(*) FROM (SELECT 1, count(*) FROM `app`.`f7` s0) t",
         ),
         (
@@ -140,73 +151,73 @@ fn statements() -> TestResult {
         assert_eq!(site.statement(&query)?, want);
     }
     // Queries that are not pushed down, and the reasons.
-    for (query, why) in [
-        (whole(&own), "a full scan as a single query is not supported at a MySQL site"),
+    for (query, reason) in [
+        (select_all(&own), "a full scan as a single query is not supported at a MySQL site"),
         (
-            SiteQuery { order: vec![sort(of(&own, 1), false, false)], ..whole(&own) },
+            SiteQuery { order: vec![sort(column_ref(&own, 1), false, false)], ..select_all(&own) },
             "sorting by text values of unbounded length is not supported at a MySQL site",
         ),
         (
-            values(&own, vec![multiplied(&own, 4), of(&own, 0)]),
+            values(&own, vec![multiplied(&own, 4), column_ref(&own, 0)]),
             "multiplication at this precision is not supported at a MySQL site",
         ),
         (exactly(&own, like(&own, "a\\")), "a pattern that ends with a backslash is not supported at a MySQL site"),
         (
-            exactly(&own, equal(of(&own, 6), of_text("a"))),
+            exactly(&own, equal(column_ref(&own, 6), text_literal("a"))),
             "an expression on type character(3) is not supported at a MySQL site",
         ),
     ] {
         let error = site.statement(&query).err().ok_or("taken")?;
         assert_eq!(error.kind(), ErrorKind::NotSupported);
-        assert!(error.message().contains(why), "{}", error.message());
+        assert!(error.message().contains(reason), "{}", error.message());
     }
     Ok(())
 }
 
 /// Strings that are equal in the site's collation are still distinct in Atoll.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn other_collations() -> TestResult {
+async fn compares_bytewise_despite_table_collation() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
     let sql = "CREATE TABLE folded (id int PRIMARY KEY, x varchar(20) CHARACTER SET utf8mb3 COLLATE utf8mb3_general_ci); \
                INSERT INTO folded VALUES (1, 'ä'), (2, 'Ä'), (3, 'a'), (4, 'a '), (5, 'A'), (6, NULL)";
     server.run("app", sql).await?;
     let at = adopted(site.id(), "folded", SqlType::Varchar(Some(20)));
-    let ask = async |query: SiteQuery| {
+    let run = async |query: SiteQuery| {
         site.statement(&query)?;
-        answered(&*begin(&site, Isolation::ReadCommitted).await?, query).await
+        query_rows(&*begin(&site, Isolation::ReadCommitted).await?, query).await
     };
     let ids = |ids: &[i32]| ids.iter().map(|id| vec![Value::Int4(*id)]).collect::<Vec<Row>>();
-    let x = || of(&at, 1);
-    let order = || vec![SortKey { expr: of(&at, 0), descending: false, nulls_first: false }];
+    let x = || column_ref(&at, 1);
+    let order = || vec![SortKey { expr: column_ref(&at, 0), descending: false, nulls_first: false }];
     for (filter, want) in [
-        (equal(x(), of_text("a")), &[3][..]),
-        (equal(x(), of_text("ä")), &[1]),
-        (compare(Comparison::Greater, x(), of_text("a")), &[1, 2, 4]),
-        (SiteExpr::In(Box::new(x()), vec![of_text("A"), of_text("Ä")]), &[2, 5]),
-        (SiteExpr::Like(Box::new(x()), Box::new(of_text("_"))), &[1, 2, 3, 5]),
-        (SiteExpr::Like(Box::new(x()), Box::new(of_text("A%"))), &[5]),
-        (equal(SiteExpr::Coalesce(vec![x(), of_text("A")], SqlType::Text), of_text("A")), &[5, 6]),
+        (equal(x(), text_literal("a")), &[3][..]),
+        (equal(x(), text_literal("ä")), &[1]),
+        (compare(Comparison::Greater, x(), text_literal("a")), &[1, 2, 4]),
+        (SiteExpr::In(Box::new(x()), vec![text_literal("A"), text_literal("Ä")]), &[2, 5]),
+        (SiteExpr::Like(Box::new(x()), Box::new(text_literal("_"))), &[1, 2, 3, 5]),
+        (SiteExpr::Like(Box::new(x()), Box::new(text_literal("A%"))), &[5]),
+        (equal(SiteExpr::Coalesce(vec![x(), text_literal("A")], SqlType::Text), text_literal("A")), &[5, 6]),
     ] {
-        let query = SiteQuery { filter: vec![filter.clone()], order: order(), ..values(&at, vec![of(&at, 0)]) };
-        assert_eq!(ask(query).await?, ids(want), "{filter:?}");
+        let query = SiteQuery { filter: vec![filter.clone()], order: order(), ..values(&at, vec![column_ref(&at, 0)]) };
+        assert_eq!(run(query).await?, ids(want), "{filter:?}");
     }
     let by_text = vec![SortKey { expr: x(), descending: true, nulls_first: false }];
-    let query = SiteQuery { order: by_text, limit: Some(4), ..values(&at, vec![of(&at, 0)]) };
-    assert_eq!(ask(query).await?, ids(&[1, 2, 4, 3]));
+    let query = SiteQuery { order: by_text, limit: Some(4), ..values(&at, vec![column_ref(&at, 0)]) };
+    assert_eq!(run(query).await?, ids(&[1, 2, 4, 3]));
     let grouped = SiteQuery { group: Some(vec![x()]), ..values(&at, vec![x(), count()]) };
-    assert_eq!(ask(grouped.clone()).await?.len(), 6);
-    let having = vec![compare(Comparison::Less, x(), of_text("a"))];
-    assert_eq!(ask(SiteQuery { having, ..grouped }).await?, [[text("A"), Value::Int8(1)]]);
+    assert_eq!(run(grouped.clone()).await?.len(), 6);
+    let having = vec![compare(Comparison::Less, x(), text_literal("a"))];
+    assert_eq!(run(SiteQuery { having, ..grouped }).await?, [[text("A"), Value::Int8(1)]]);
     let extremes = [Aggregate::Min, Aggregate::Max].map(|f| aggregate(f, Some(x()), SqlType::Text)).to_vec();
     let query = SiteQuery { group: Some(vec![]), ..values(&at, extremes) };
-    assert_eq!(ask(query).await?, [[text("A"), text("ä")]]);
+    assert_eq!(run(query).await?, [[text("A"), text("ä")]]);
     Ok(())
 }
 
 /// Atoll's session settings override the server's configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn other_settings() -> TestResult {
+async fn ignores_server_configuration() -> TestResult {
     let server = Maria::start().await?;
     let own = if server.server.is_mysql() { "NO_UNSIGNED_SUBTRACTION" } else { "ORACLE" };
     let sql = format!(
@@ -218,35 +229,35 @@ async fn other_settings() -> TestResult {
     server.run("app", &sql).await?;
     let site = mysql(1, &server.url("app"), &[])?;
     let at = adopted(site.id(), "some", SqlType::Varchar(Some(20)));
-    let ask = async |query: SiteQuery| answered(&*begin(&site, Isolation::ReadCommitted).await?, query).await;
-    let order = vec![SortKey { expr: of(&at, 1), descending: false, nulls_first: false }];
-    let query = SiteQuery { order, ..values(&at, vec![of(&at, 1)]) };
-    assert_eq!(ask(query).await?, [[text("B")], [text("a\\")], [text("b")], [Value::Null]]);
+    let run = async |query: SiteQuery| query_rows(&*begin(&site, Isolation::ReadCommitted).await?, query).await;
+    let order = vec![SortKey { expr: column_ref(&at, 1), descending: false, nulls_first: false }];
+    let query = SiteQuery { order, ..values(&at, vec![column_ref(&at, 1)]) };
+    assert_eq!(run(query).await?, [[text("B")], [text("a\\")], [text("b")], [Value::Null]]);
     let is_null = |position: usize| SiteQuery {
-        filter: vec![SiteExpr::IsNull(Box::new(of(&at, position)))],
-        ..values(&at, vec![of(&at, 0)])
+        filter: vec![SiteExpr::IsNull(Box::new(column_ref(&at, position)))],
+        ..values(&at, vec![column_ref(&at, 0)])
     };
-    assert_eq!(ask(is_null(1)).await?, [[Value::Int4(4)]]);
-    assert!(ask(is_null(0)).await?.is_empty());
+    assert_eq!(run(is_null(1)).await?, [[Value::Int4(4)]]);
+    assert!(run(is_null(0)).await?.is_empty());
     Ok(())
 }
 
 /// A query that is abandoned before its first row is cancelled on the server, and the transaction can continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn given_up_early() -> TestResult {
-    let world = World::mysql().await?;
-    let at = large(&world).await?;
+async fn cancels_query_abandoned_before_first_row() -> TestResult {
+    let world = Fixture::mysql().await?;
+    let at = create_large_table(&world).await?;
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead] {
         let branch = world.begin(isolation).await?;
         // The join produces billions of rows.
         let pairs = Source { replica: at.clone(), beside: vec![], join: SourceJoin::Inner(vec![]) };
         let mut counted = SiteQuery { group: Some(vec![]), ..values(&at, vec![count()]) };
-        counted.filter.push(compare(Comparison::NotEqual, of(&at, 1), of_text("")));
+        counted.filter.push(compare(Comparison::NotEqual, column_ref(&at, 1), text_literal("")));
         counted.sources.extend([pairs.clone(), pairs]);
-        let mut given_up = branch.query(counted)?;
-        let early = tokio::time::timeout(Duration::from_millis(500), given_up.next()).await;
+        let mut abandoned = branch.query(counted)?;
+        let early = tokio::time::timeout(Duration::from_millis(500), abandoned.next()).await;
         assert!(early.is_err(), "the query should still be running");
-        drop(given_up);
+        drop(abandoned);
         let next = tokio::time::timeout(Duration::from_secs(30), branch.get(&at, &key(7))).await??;
         assert!(next.is_some());
         branch.apply(&at, vec![insert(-1, &format!("{isolation:?}"), 0)]).await?;
@@ -257,7 +268,7 @@ async fn given_up_early() -> TestResult {
 
 /// A value other than 0 or 1 in a boolean column is an error, both in a scan and in an expression.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn numbers_for_booleans() -> TestResult {
+async fn rejects_invalid_booleans() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
     server
@@ -267,12 +278,12 @@ async fn numbers_for_booleans() -> TestResult {
         )
         .await?;
     let at = adopted(site.id(), "flags", SqlType::Bool);
-    let query = SiteQuery { filter: vec![of(&at, 1)], ..values(&at, vec![of(&at, 0)]) };
-    let ask = async || answered(&*begin(&site, Isolation::ReadCommitted).await?, query.clone()).await;
-    assert_eq!(ask().await?, [[Value::Int4(2)]]);
+    let query = SiteQuery { filter: vec![column_ref(&at, 1)], ..values(&at, vec![column_ref(&at, 0)]) };
+    let run = async || query_rows(&*begin(&site, Isolation::ReadCommitted).await?, query.clone()).await;
+    assert_eq!(run().await?, [[Value::Int4(2)]]);
     for number in [2, -1] {
         server.run("app", &format!("REPLACE INTO flags VALUES (4, {number})")).await?;
-        assert_eq!(failure(ask().await), Some(ErrorKind::NumericOutOfRange));
+        assert_eq!(failure(run().await), Some(ErrorKind::NumericOutOfRange));
     }
     Ok(())
 }

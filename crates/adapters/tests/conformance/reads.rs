@@ -1,7 +1,7 @@
 //! Checks of reading: by key, by index range, with every type, and with large results.
 
-use crate::world::{
-    TestResult, World, account, begin, column, count, everything, failure, index, insert, key, lock, rows, table, text,
+use crate::fixture::{
+    Fixture, TestResult, account, begin, column, count, failure, full_scan, index, insert, key, lock, rows, table, text,
 };
 use atoll_model::{IndexId, Result, Row, SqlType, Value};
 use atoll_ports::session::BatchStream;
@@ -46,8 +46,8 @@ fn samples(special_floats: bool) -> Vec<(SqlType, [Value; 2])> {
     ]
 }
 
-pub async fn every_type(world: &World) -> TestResult {
-    let samples = samples(world.traits.special_floats);
+pub async fn every_type(world: &Fixture) -> TestResult {
+    let samples = samples(world.capabilities.special_floats);
     let mut columns = vec![column(1, "id", SqlType::Int4, true)];
     for (n, (ty, _)) in samples.iter().enumerate() {
         columns.push(column(n as u16 + 2, &format!("a \"{n}\""), ty.clone(), false));
@@ -69,17 +69,17 @@ pub async fn every_type(world: &World) -> TestResult {
         assert_eq!(locked.row.as_ref(), Some(row));
     }
     // Swap the values, with a single-row and a multi-row update.
-    let turned: Vec<Row> = (0..3usize)
+    let swapped: Vec<Row> = (0..3usize)
         .map(|n| std::iter::once(Value::Int4(n as i32)).chain(all[2 - n][1..].iter().cloned()).collect())
         .collect();
-    let change = |n: usize| RowChange::Update { old: all[n].clone(), new: turned[n].clone() };
+    let change = |n: usize| RowChange::Update { old: all[n].clone(), new: swapped[n].clone() };
     branch.apply(&at, vec![change(0)]).await?;
     branch.apply(&at, vec![change(1), change(2)]).await?;
     branch.commit().await?;
-    assert_eq!(world.rows(&at).await?, turned);
+    assert_eq!(world.rows(&at).await?, swapped);
 
     // A batch has the requested columns, with their types.
-    let request = ScanRequest { columns: vec![9, 0], limit: Some(1), ..everything(&at) };
+    let request = ScanRequest { columns: vec![9, 0], limit: Some(1), ..full_scan(&at) };
     let branch = world.begin(Isolation::ReadCommitted).await?;
     let batches: Vec<_> = branch.scan(&at, request)?.try_collect().await?;
     assert_eq!(batches[0].schema().field(0), &SqlType::Text.field("a \"8\"", true));
@@ -88,7 +88,7 @@ pub async fn every_type(world: &World) -> TestResult {
 }
 
 /// Checks that a time column stores its declared precision and compares correctly with more precise values.
-pub async fn digits_of_seconds(world: &World) -> TestResult {
+pub async fn digits_of_seconds(world: &Fixture) -> TestResult {
     let columns = vec![
         column(1, "moment", SqlType::Timestamp(Some(0)), true),
         column(2, "zoned", SqlType::TimestampTz(Some(3)), false),
@@ -119,14 +119,14 @@ pub async fn digits_of_seconds(world: &World) -> TestResult {
         for (lower, upper) in bounds.iter().flat_map(|l| bounds.iter().map(move |u| (l, u))) {
             let range = KeyRange { lower: lower.clone(), upper: upper.clone() };
             let want: Vec<Row> = all.iter().filter(|row| within(&row[column..=column], &range)).cloned().collect();
-            let got = rows(&*branch, &at, ScanRequest { index, range: range.clone(), ..everything(&at) }).await?;
+            let got = rows(&*branch, &at, ScanRequest { index, range: range.clone(), ..full_scan(&at) }).await?;
             assert_eq!(got, want, "{range:?} of {index:?}");
         }
     }
     Ok(())
 }
 
-pub async fn by_key(world: &World) -> TestResult {
+pub async fn by_key(world: &Fixture) -> TestResult {
     let at = world.accounts(3).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;
     assert_eq!(branch.get(&at, &key(2)).await?, Some(account(2, "2@x", 100)));
@@ -135,22 +135,22 @@ pub async fn by_key(world: &World) -> TestResult {
 }
 
 /// The positions of all columns of an account.
-const WHOLE: [usize; 3] = [0, 1, 2];
+const ALL_COLUMNS: [usize; 3] = [0, 1, 2];
 
 /// Checks many concurrent point reads outside a transaction.
-pub async fn committed_rows(world: &World) -> TestResult {
-    let (at, site) = (&world.accounts(40).await?, world.here());
+pub async fn committed_rows(world: &Fixture) -> TestResult {
+    let (at, site) = (&world.accounts(40).await?, world.first_site());
     let branch = world.begin(Isolation::ReadCommitted).await?;
     branch
         .apply(at, vec![RowChange::Insert(account(50, "50@x", 1)), RowChange::Delete(account(7, "7@x", 100))])
         .await?;
     let expected = |n: i32| (n <= 40).then(|| account(n, &format!("{n}@x"), 100));
     let keys: Vec<Vec<Value>> = (1..=60).chain(1..=20).map(key).collect();
-    let read = try_join_all(keys.iter().map(|key| site.read(at, key, &WHOLE))).await?;
+    let read = try_join_all(keys.iter().map(|key| site.read(at, key, &ALL_COLUMNS))).await?;
     assert_eq!(read, (1..=60).chain(1..=20).map(expected).collect::<Vec<_>>());
     branch.commit().await?;
     // A read that starts after a commit sees it.
-    let read = try_join_all([50, 7, 8, 50].map(|n| async move { site.read(at, &key(n), &WHOLE).await })).await?;
+    let read = try_join_all([50, 7, 8, 50].map(|n| async move { site.read(at, &key(n), &ALL_COLUMNS).await })).await?;
     assert_eq!(read, [Some(account(50, "50@x", 1)), None, expected(8), Some(account(50, "50@x", 1))]);
     // Only the requested columns are guaranteed. Readers of different column sets do not interfere, even if there are
     // more sets than the site caches.
@@ -164,13 +164,13 @@ pub async fn committed_rows(world: &World) -> TestResult {
     }
     // Cancelling some reads does not affect the others.
     for gone in 0..12 {
-        let mut asked: Vec<_> =
-            (21..=26).map(|n| async move { site.read(at, &key(n), &WHOLE).await }.boxed().fuse()).collect();
-        for one in &mut asked {
+        let mut issued: Vec<_> =
+            (21..=26).map(|n| async move { site.read(at, &key(n), &ALL_COLUMNS).await }.boxed().fuse()).collect();
+        for one in &mut issued {
             futures::future::poll_immediate(one).await;
         }
-        let left = asked.split_off(gone % 6);
-        drop(asked);
+        let left = issued.split_off(gone % 6);
+        drop(issued);
         for mut one in left {
             // Skip the reads that completed at their first poll.
             if !one.is_terminated() {
@@ -182,14 +182,14 @@ pub async fn committed_rows(world: &World) -> TestResult {
 }
 
 /// Checks point reads with text keys that a site's collation might treat as equal.
-pub async fn committed_texts(world: &World) -> TestResult {
+pub async fn committed_texts(world: &Fixture) -> TestResult {
     let columns = vec![column(1, "word", SqlType::Text, true), column(2, "n", SqlType::Int4, false)];
     let at = world.create(&Arc::new(table("words", columns, 1, vec![]))).await?;
     let words = ["a", "A", "a ", "ä", "", "it's", "\\", "{a,b}", "NULL"];
     let row = |n: usize| vec![text(words[n]), Value::Int4(n as i32)];
     world.write(&at, (0..words.len()).map(|n| RowChange::Insert(row(n))).collect()).await?;
     let keys: Vec<Vec<Value>> = words.iter().chain(&["B", " a"]).map(|word| vec![text(word)]).collect();
-    let read = try_join_all(keys.iter().map(|key| world.here().read(&at, key, &[0, 1]))).await?;
+    let read = try_join_all(keys.iter().map(|key| world.first_site().read(&at, key, &[0, 1]))).await?;
     let expected: Vec<Option<Row>> = (0..words.len()).map(|n| Some(row(n))).chain([None, None]).collect();
     assert_eq!(read, expected);
     Ok(())
@@ -204,26 +204,26 @@ fn order(a: &Value, b: &Value) -> Ordering {
 }
 
 /// Compares an index entry with a bound, which may be a prefix.
-fn against(entry: &[Value], bound: &[Value]) -> Ordering {
+fn compare_with_bound(entry: &[Value], bound: &[Value]) -> Ordering {
     entry.iter().zip(bound).map(|(a, b)| order(a, b)).find(|o| o.is_ne()).unwrap_or(Ordering::Equal)
 }
 
 fn within(entry: &[Value], range: &KeyRange) -> bool {
     let above = match &range.lower {
         Bound::Unbounded => true,
-        Bound::Included(b) => against(entry, b).is_ge(),
-        Bound::Excluded(b) => against(entry, b).is_gt(),
+        Bound::Included(b) => compare_with_bound(entry, b).is_ge(),
+        Bound::Excluded(b) => compare_with_bound(entry, b).is_gt(),
     };
     above
         && match &range.upper {
             Bound::Unbounded => true,
-            Bound::Included(b) => against(entry, b).is_le(),
-            Bound::Excluded(b) => against(entry, b).is_lt(),
+            Bound::Included(b) => compare_with_bound(entry, b).is_le(),
+            Bound::Excluded(b) => compare_with_bound(entry, b).is_lt(),
         }
 }
 
 /// Checks every range of a small table's key and index against a reference implementation.
-pub async fn ranges(world: &World) -> TestResult {
+pub async fn ranges(world: &Fixture) -> TestResult {
     // Strings whose dictionary order differs from their byte order, and one that padding would make equal to another.
     let letters = ["", "B", "_", "a", "a ", "ä"];
     let columns = vec![
@@ -252,16 +252,18 @@ pub async fn ranges(world: &World) -> TestResult {
     };
     let by_key = bounds(&[Value::Int4(1), Value::Int4(2)], &[text("B"), text("_")]);
     let by_index = bounds(&[text("_"), text("a"), Value::Null], &[Value::Int8(2), Value::Null]);
-    let mut asked = 0;
+    let mut issued = 0;
     for (index, positions, bounds) in [(None, [0, 1], by_key), (Some(IndexId(1)), [2, 3], by_index)] {
         let entry = |row: &Row| positions.map(|p| row[p].clone());
         for lower in &bounds {
             for upper in &bounds {
                 let range = KeyRange { lower: lower.clone(), upper: upper.clone() };
                 let mut want: Vec<Row> = all.iter().filter(|row| within(&entry(row), &range)).cloned().collect();
-                want.sort_by(|a, b| against(&entry(a), &entry(b)).then_with(|| against(&a[..2], &b[..2])));
-                let reverse = asked % 2 == 1;
-                let request = ScanRequest { index, range: range.clone(), reverse, ..everything(&at) };
+                want.sort_by(|a, b| {
+                    compare_with_bound(&entry(a), &entry(b)).then_with(|| compare_with_bound(&a[..2], &b[..2]))
+                });
+                let reverse = issued % 2 == 1;
+                let request = ScanRequest { index, range: range.clone(), reverse, ..full_scan(&at) };
                 let mut got = rows(&*branch, &at, request).await?;
                 if reverse {
                     want.reverse();
@@ -269,27 +271,27 @@ pub async fn ranges(world: &World) -> TestResult {
                 // Equal index entries may be returned in any order.
                 let entries = |rows: &[Row]| rows.iter().map(entry).collect::<Vec<_>>();
                 assert_eq!(entries(&got), entries(&want), "{range:?} of {index:?}, reverse: {reverse}");
-                let by_key = |a: &Row, b: &Row| against(&a[..2], &b[..2]);
+                let by_key = |a: &Row, b: &Row| compare_with_bound(&a[..2], &b[..2]);
                 got.sort_by(by_key);
                 want.sort_by(by_key);
                 assert_eq!(got, want);
-                asked += 1;
+                issued += 1;
             }
         }
     }
-    assert!(asked > 200, "{asked} ranges");
+    assert!(issued > 200, "{issued} ranges");
 
-    let limited = ScanRequest { limit: Some(3), reverse: true, batch_size: 2, ..everything(&at) };
+    let limited = ScanRequest { limit: Some(3), reverse: true, batch_size: 2, ..full_scan(&at) };
     let batches: Vec<_> = branch.scan(&at, limited)?.try_collect().await?;
     assert_eq!(batches.iter().map(|b| b.num_rows()).sum::<usize>(), 3);
     assert!(batches.iter().all(|b| b.num_rows() <= 2));
     Ok(())
 }
 
-pub async fn no_columns(world: &World) -> TestResult {
+pub async fn no_columns(world: &Fixture) -> TestResult {
     let at = world.accounts(7).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;
-    let none = || ScanRequest { columns: vec![], batch_size: 2, ..everything(&at) };
+    let none = || ScanRequest { columns: vec![], batch_size: 2, ..full_scan(&at) };
     let some = KeyRange { lower: Bound::Excluded(key(1)), upper: Bound::Included(key(4)) };
     assert_eq!(count(&*branch, &at, none()).await?, 7);
     assert_eq!(count(&*branch, &at, ScanRequest { range: some, ..none() }).await?, 3);
@@ -298,34 +300,37 @@ pub async fn no_columns(world: &World) -> TestResult {
 }
 
 /// Enough rows to fill several pages of any size.
-pub const MANY: i32 = 20_000;
+pub const LARGE_ROW_COUNT: i32 = 20_000;
 
-pub async fn large(world: &World) -> Result<Replica, atoll_model::Error> {
-    let at = world.create(&crate::world::accounts()).await?;
+pub async fn create_large_table(world: &Fixture) -> Result<Replica, atoll_model::Error> {
+    let at = world.create(&crate::fixture::accounts()).await?;
     let filler = "x".repeat(200);
-    let all = (0..MANY).map(|i| insert(i, &format!("{i}{filler}"), i64::from(i))).collect();
+    let all = (0..LARGE_ROW_COUNT).map(|i| insert(i, &format!("{i}{filler}"), i64::from(i))).collect();
     world.write(&at, all).await?;
     Ok(at)
 }
 
-pub async fn large_scans(world: &World) -> TestResult {
-    let at = large(world).await?;
+pub async fn large_scans(world: &Fixture) -> TestResult {
+    let at = create_large_table(world).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;
-    let got = rows(&*branch, &at, ScanRequest { columns: vec![0], ..everything(&at) }).await?;
-    assert!(got.iter().map(|row| row[0].as_i64()).eq((0..i64::from(MANY)).map(Some)), "rows must be in key order");
-    let backwards = ScanRequest { columns: vec![2], reverse: true, limit: Some(15_000), ..everything(&at) };
+    let got = rows(&*branch, &at, ScanRequest { columns: vec![0], ..full_scan(&at) }).await?;
+    assert!(
+        got.iter().map(|row| row[0].as_i64()).eq((0..i64::from(LARGE_ROW_COUNT)).map(Some)),
+        "rows must be in key order"
+    );
+    let backwards = ScanRequest { columns: vec![2], reverse: true, limit: Some(15_000), ..full_scan(&at) };
     let got = rows(&*branch, &at, backwards).await?;
-    assert_eq!((got.len(), got[14_999][0].as_i64()), (15_000, Some(i64::from(MANY) - 15_000)));
+    assert_eq!((got.len(), got[14_999][0].as_i64()), (15_000, Some(i64::from(LARGE_ROW_COUNT) - 15_000)));
     Ok(())
 }
 
 /// Checks that a scan does not wait for the consumer of another scan in the same branch.
-pub async fn scans_side_by_side(world: &World) -> TestResult {
-    let at = large(world).await?;
+pub async fn concurrent_scans(world: &Fixture) -> TestResult {
+    let at = create_large_table(world).await?;
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead] {
         let branch = world.begin(isolation).await?;
-        let mut first = branch.scan(&at, everything(&at))?;
-        let mut second = branch.scan(&at, ScanRequest { reverse: true, ..everything(&at) })?;
+        let mut first = branch.scan(&at, full_scan(&at))?;
+        let mut second = branch.scan(&at, ScanRequest { reverse: true, ..full_scan(&at) })?;
         let mut got = first.next().await.ok_or("rows")??.num_rows();
         // The first scan still has a fetch in progress.
         assert_eq!(branch.get(&at, &key(5)).await?.map(|row| row[2].clone()), Some(Value::Int8(5)));
@@ -336,22 +341,22 @@ pub async fn scans_side_by_side(world: &World) -> TestResult {
         while let Some(batch) = first.next().await {
             got += batch?.num_rows();
         }
-        assert_eq!((got, other), (MANY as usize, MANY as usize));
+        assert_eq!((got, other), (LARGE_ROW_COUNT as usize, LARGE_ROW_COUNT as usize));
     }
     Ok(())
 }
 
 /// Checks that abandoning a scan leaves the branch usable.
-pub async fn abandoned_scans(world: &World) -> TestResult {
-    let at = large(world).await?;
+pub async fn abandoned_scans(world: &Fixture) -> TestResult {
+    let at = create_large_table(world).await?;
     for isolation in [Isolation::ReadCommitted, Isolation::Serializable] {
         let branch = world.begin(isolation).await?;
         for _ in 0..20 {
-            let mut scan = branch.scan(&at, everything(&at))?;
+            let mut scan = branch.scan(&at, full_scan(&at))?;
             scan.next().await.ok_or("rows")??;
         }
         let mark = branch.savepoint();
-        let mut open = branch.scan(&at, everything(&at))?;
+        let mut open = branch.scan(&at, full_scan(&at))?;
         open.next().await.ok_or("rows")??;
         assert!(failure(branch.apply(&at, vec![insert(1, "taken", 0)]).await).is_some());
         branch.rollback_to(mark);
@@ -360,8 +365,8 @@ pub async fn abandoned_scans(world: &World) -> TestResult {
         branch.rollback();
     }
     // An open scan remains valid after the next statement starts.
-    let branch = begin(world.here(), Isolation::ReadCommitted).await?;
-    let mut cursor = branch.scan(&at, everything(&at))?;
+    let branch = begin(world.first_site(), Isolation::ReadCommitted).await?;
+    let mut cursor = branch.scan(&at, full_scan(&at))?;
     let mut got = cursor.next().await.ok_or("rows")??.num_rows();
     branch.begin_statement();
     assert!(branch.get(&at, &key(1)).await?.is_some());
@@ -369,21 +374,21 @@ pub async fn abandoned_scans(world: &World) -> TestResult {
     while let Some(batch) = cursor.next().await {
         got += batch?.num_rows();
     }
-    assert_eq!(got, MANY as usize);
+    assert_eq!(got, LARGE_ROW_COUNT as usize);
     Ok(())
 }
 
 /// Checks that a scan does not see writes made after it started.
-pub async fn scans_and_later_writes(world: &World) -> TestResult {
-    let at = large(world).await?;
-    let first = ScanRequest { columns: vec![0], ..everything(&at) };
+pub async fn scans_and_later_writes(world: &Fixture) -> TestResult {
+    let at = create_large_table(world).await?;
+    let first = ScanRequest { columns: vec![0], ..full_scan(&at) };
     let read = |branch: &dyn Branch| branch.scan(&at, first.clone());
-    before_later_writes(world, &at, &[Isolation::ReadCommitted, Isolation::RepeatableRead], read).await
+    check_later_writes_are_invisible(world, &at, &[Isolation::ReadCommitted, Isolation::RepeatableRead], read).await
 }
 
 /// Reads all rows, writes after the first batch, and checks that the write is not visible.
-pub async fn before_later_writes(
-    world: &World,
+pub async fn check_later_writes_are_invisible(
+    world: &Fixture,
     at: &Replica,
     levels: &[Isolation],
     read: impl Fn(&dyn Branch) -> Result<BatchStream>,
@@ -391,18 +396,18 @@ pub async fn before_later_writes(
     for isolation in levels.iter().copied() {
         for written in [false, true] {
             let branch = world.begin(isolation).await?;
-            let id = 2 * MANY;
+            let id = 2 * LARGE_ROW_COUNT;
             if written {
                 branch.apply(at, vec![insert(id, "before", 0)]).await?;
                 branch.begin_statement();
             }
-            let mut answer = read(&*branch)?;
-            let mut got = answer.next().await.ok_or("rows")??.num_rows();
+            let mut batches = read(&*branch)?;
+            let mut got = batches.next().await.ok_or("rows")??.num_rows();
             branch.apply(at, vec![insert(id + 1, "after", 0)]).await?;
-            while let Some(batch) = answer.next().await {
+            while let Some(batch) = batches.next().await {
                 got += batch?.num_rows();
             }
-            assert_eq!(got, MANY as usize + usize::from(written), "{isolation:?}, written: {written}");
+            assert_eq!(got, LARGE_ROW_COUNT as usize + usize::from(written), "{isolation:?}, written: {written}");
         }
     }
     Ok(())

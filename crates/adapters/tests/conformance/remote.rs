@@ -1,20 +1,22 @@
 //! Tests of another node's sites: network faults between nodes, and coordinator changes.
 
-use crate::faults::{Outcomes, back, made, made_of, reads};
-use crate::world::{
-    TestResult, account, all_go_on, begin, column, engine, everything, failure, insert, key, lock, replica, rows, set,
-    table, text,
+use crate::faults::{
+    CheckResult, create_accounts, create_accounts_with_domain, read_first_account, wait_until_available,
+};
+use crate::fixture::{
+    TestResult, account, begin, column, engine, failure, full_scan, insert, key, lock, no_ended_incarnations, replica,
+    rows, set, table, text,
 };
 use atoll_adapters::site::embedded::EmbeddedEngine;
-use atoll_adapters::site::remote::{Caller, Host, Pace, RemoteNode, Runs, SiteServer};
-use atoll_adapters::transport::grpc::{GrpcTransport, Listening, Options, listen};
+use atoll_adapters::site::remote::{Caller, Incarnations, ProbeTiming, RemoteNode, SiteHost, SiteServer};
+use atoll_adapters::transport::grpc::{GrpcServer, GrpcTransport, Options, listen};
 use atoll_adapters::transport::memory::Network;
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Outcome, ParticipantId, Result, SiteId, SqlType, Value};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
-use atoll_ports::site::{Branch, BranchOptions, Finished, Isolation, Lost, PreparedName, RowChange, Site};
-use atoll_ports::transport::{Answerers, Conversation, Failure, Service, Transport};
+use atoll_ports::site::{Branch, BranchOptions, FenceTarget, FinishOutcome, Isolation, PreparedName, RowChange, Site};
+use atoll_ports::transport::{RpcError, RpcHandlers, RpcStream, Service, Transport};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use parking_lot::Mutex;
@@ -27,47 +29,51 @@ const HERE: &str = "here:1";
 const THERE: &str = "there:1";
 
 /// A timeout far longer than any operation that does not block.
-const SOON: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A listening node and the transport that reaches it.
-pub struct There {
-    pub way: Arc<dyn Transport>,
+pub struct RemoteEndpoint {
+    pub transport: Arc<dyn Transport>,
     pub address: String,
     /// The gRPC server, which stops when this is dropped.
-    pub listening: Option<Listening>,
+    pub server: Option<GrpcServer>,
 }
 
 /// Serves the handlers on an in-process network.
-pub async fn in_memory(answerers: Answerers) -> Outcomes<There> {
+pub async fn in_memory(handlers: RpcHandlers) -> CheckResult<RemoteEndpoint> {
     let network = Network::default();
-    network.listen(THERE, answerers);
-    Ok(There { way: network.of(NodeId(1), HERE), address: THERE.to_owned(), listening: None })
+    network.listen(THERE, handlers);
+    Ok(RemoteEndpoint { transport: network.transport(NodeId(1), HERE), address: THERE.to_owned(), server: None })
 }
 
 /// Serves the handlers over gRPC on a free loopback port.
-pub async fn over_grpc(answerers: Answerers) -> Outcomes<There> {
-    let listening = listen("127.0.0.1:0".parse()?, answerers, Options::new(NodeId(2), THERE)).await?;
+pub async fn over_grpc(handlers: RpcHandlers) -> CheckResult<RemoteEndpoint> {
+    let listening = listen("127.0.0.1:0".parse()?, handlers, Options::new(NodeId(2), THERE)).await?;
     let transport = GrpcTransport::new(Options::new(NodeId(1), HERE));
-    listening.belongs_to(ClusterId(7));
-    transport.belongs_to(ClusterId(7));
-    Ok(There { way: Arc::new(transport), address: listening.addr().to_string(), listening: Some(listening) })
+    listening.set_cluster(ClusterId(7));
+    transport.set_cluster(ClusterId(7));
+    Ok(RemoteEndpoint {
+        transport: Arc::new(transport),
+        address: listening.addr().to_string(),
+        server: Some(listening),
+    })
 }
 
 /// Returns the RPC handlers of a node with the given engine.
-pub fn answerers(engine: &Arc<EmbeddedEngine>) -> Answerers {
-    Answerers::default().with(Service::Sites, SiteServer::new(Arc::new(Engine(engine.clone()))))
+pub fn site_handlers(engine: &Arc<EmbeddedEngine>) -> RpcHandlers {
+    RpcHandlers::default().with(Service::Sites, SiteServer::new(Arc::new(Engine(engine.clone()))))
 }
 
 struct Engine(Arc<EmbeddedEngine>);
 
 #[dyn_async]
-impl Host for Engine {
+impl SiteHost for Engine {
     async fn admit(&self, epoch: u64) -> Result<()> {
         self.0.admit(epoch).await
     }
 
     fn site(&self, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>> {
-        self.0.site_in(id, epoch)
+        self.0.site_for_epoch(id, epoch)
     }
 
     /// The query executor belongs to another layer and is tested with complete nodes.
@@ -79,105 +85,107 @@ impl Host for Engine {
 /// Two nodes connected by a network with fault injection.
 struct Nodes {
     network: Network,
-    way: Arc<Lossy>,
+    transport: Arc<FaultyTransport>,
     engine: Arc<EmbeddedEngine>,
     _dir: TempDir,
 }
 
 impl Nodes {
-    fn new() -> Outcomes<Nodes> {
+    fn new() -> CheckResult<Nodes> {
         let (engine, dir) = engine()?;
         let network = Network::default();
-        network.listen(THERE, answerers(&engine));
-        let way = Arc::new(Lossy { way: network.of(NodeId(1), HERE), next: Arc::default() });
-        Ok(Nodes { network, way, engine, _dir: dir })
+        network.listen(THERE, site_handlers(&engine));
+        let transport =
+            Arc::new(FaultyTransport { inner: network.transport(NodeId(1), HERE), next_fault: Arc::default() });
+        Ok(Nodes { network, transport, engine, _dir: dir })
     }
 
     /// Returns a site of the other node, accessed in the given epoch.
     fn site(&self, epoch: u64) -> Arc<dyn Site> {
-        self.site_for(Caller { epoch, run: 1 })
+        self.site_for(Caller { epoch, incarnation: 1 })
     }
 
     fn site_for(&self, caller: Caller) -> Arc<dyn Site> {
-        self.site_knowing(all_go_on(), caller)
+        self.site_with_incarnations(no_ended_incarnations(), caller)
     }
 
-    fn site_knowing(&self, runs: watch::Receiver<Runs>, caller: Caller) -> Arc<dyn Site> {
-        let pace = Pace { every: Duration::from_millis(50), patience: Duration::from_secs(2) };
+    fn site_with_incarnations(&self, incarnations: watch::Receiver<Incarnations>, caller: Caller) -> Arc<dyn Site> {
+        let timing = ProbeTiming { probe_interval: Duration::from_millis(50), outcome_timeout: Duration::from_secs(2) };
         let address = || Some(THERE.to_owned());
-        RemoteNode::new(self.way.clone(), address, || false, ParticipantId(1), caller, pace, runs).site(SiteId(1))
+        RemoteNode::new(self.transport.clone(), address, || false, ParticipantId(1), caller, timing, incarnations)
+            .site(SiteId(1))
     }
 
     /// Simulates a restart of the other node's process.
     fn restart(&self) {
         self.network.kill(THERE);
-        self.network.listen(THERE, answerers(&self.engine));
+        self.network.listen(THERE, site_handlers(&self.engine));
     }
 }
 
 /// The fault to inject at the next message on an open stream.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
-enum Fate {
+enum Fault {
     #[default]
-    Arrives,
+    Deliver,
     /// The message is lost and the stream fails.
-    Lost,
+    DropRequest,
     /// The message is delivered, but its response is lost and the stream fails.
-    Unanswered,
+    DropResponse,
     /// All traffic stops without an error.
-    Stuck,
+    Hang,
 }
 
 #[derive(Debug)]
-struct Lossy {
-    way: Arc<dyn Transport>,
-    next: Arc<Mutex<Fate>>,
+struct FaultyTransport {
+    inner: Arc<dyn Transport>,
+    next_fault: Arc<Mutex<Fault>>,
 }
 
 #[dyn_async]
-impl Transport for Lossy {
-    async fn ask(
+impl Transport for FaultyTransport {
+    async fn call(
         &self,
         address: &str,
         service: Service,
-        question: Bytes,
+        request: Bytes,
         within: Duration,
-    ) -> std::result::Result<Bytes, Failure> {
-        if *self.next.lock() == Fate::Stuck {
+    ) -> std::result::Result<Bytes, RpcError> {
+        if *self.next_fault.lock() == Fault::Hang {
             tokio::time::sleep(within).await;
-            return Err(Failure::lost(address, "the node is not responding"));
+            return Err(RpcError::no_response(address, "the node is not responding"));
         }
-        self.way.ask(address, service, question, within).await
+        self.inner.call(address, service, request, within).await
     }
 
-    async fn converse(
+    async fn open_stream(
         &self,
         address: &str,
         service: Service,
         opening: Bytes,
-    ) -> std::result::Result<Conversation, Failure> {
-        let mut there = self.way.converse(address, service, opening).await?;
-        let (here, mut carrier) = Conversation::pair();
-        let next = self.next.clone();
+    ) -> std::result::Result<RpcStream, RpcError> {
+        let mut there = self.inner.open_stream(address, service, opening).await?;
+        let (here, mut carrier) = RpcStream::pair();
+        let next = self.next_fault.clone();
         tokio::spawn(async move {
             loop {
                 tokio::select! {
                     message = carrier.incoming.next() => {
                         let Some(Ok(message)) = message else { return };
-                        let fate = *next.lock();
-                        match fate {
-                            Fate::Arrives => {
+                        let fault = *next.lock();
+                        match fault {
+                            Fault::Deliver => {
                                 if there.outgoing.send(message).await.is_err() {
                                     continue;
                                 }
                             }
-                            Fate::Stuck => std::future::pending().await,
-                            Fate::Lost | Fate::Unanswered => {
-                                if fate == Fate::Unanswered && there.outgoing.send(message).await.is_ok() {
+                            Fault::Hang => std::future::pending().await,
+                            Fault::DropRequest | Fault::DropResponse => {
+                                if fault == Fault::DropResponse && there.outgoing.send(message).await.is_ok() {
                                     there.incoming.next().await;
                                 }
-                                *next.lock() = Fate::Arrives;
-                                let lost = Failure::lost(THERE, "the network was partitioned").error();
+                                *next.lock() = Fault::Deliver;
+                                let lost = RpcError::no_response(THERE, "the network was partitioned").error();
                                 drop(carrier.outgoing.fail(lost).await);
                                 return;
                             }
@@ -200,11 +208,11 @@ impl Transport for Lossy {
     }
 }
 
-async fn until(what: &str, holds: impl Fn() -> bool) -> TestResult {
-    let deadline = Instant::now() + SOON;
-    while !holds() {
+async fn wait_until(message: &str, condition: impl Fn() -> bool) -> TestResult {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while !condition() {
         if Instant::now() > deadline {
-            return Err(what.into());
+            return Err(message.into());
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -213,10 +221,10 @@ async fn until(what: &str, holds: impl Fn() -> bool) -> TestResult {
 
 /// If a commit's response is lost, the client queries its outcome.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lost_commits() -> TestResult {
+async fn resolves_outcome_of_lost_commit() -> TestResult {
     let nodes = Nodes::new()?;
     let site = nodes.site(1);
-    let at = made(&site, 2).await?;
+    let at = create_accounts(&site, 2).await?;
     let writing = async |id: i32| {
         let branch = begin(&site, Isolation::ReadCommitted).await?;
         branch.apply(&at, vec![insert(id, &format!("{id}"), 1)]).await?;
@@ -224,26 +232,26 @@ async fn lost_commits() -> TestResult {
     };
     let there = async |id: i32| {
         // The next request could still use the stream that has just failed.
-        back(&site, &at).await?;
+        wait_until_available(&site, &at).await?;
         Ok::<_, Box<dyn std::error::Error>>(begin(&site, Isolation::ReadCommitted).await?.get(&at, &key(id)).await?)
     };
 
     let branch = writing(10).await?;
-    *nodes.way.next.lock() = Fate::Unanswered;
+    *nodes.transport.next_fault.lock() = Fault::DropResponse;
     branch.commit().await?;
     assert_eq!(there(10).await?, Some(account(10, "10", 1)));
 
     let branch = writing(11).await?;
-    *nodes.way.next.lock() = Fate::Lost;
+    *nodes.transport.next_fault.lock() = Fault::DropRequest;
     let error = branch.commit().await.expect_err("the commit was not delivered");
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::SiteUnavailable, Outcome::Determinate));
     assert_eq!(there(11).await?, None);
 
     // A restarted process no longer has the outcomes of earlier commits.
     let branch = writing(12).await?;
-    *nodes.way.next.lock() = Fate::Unanswered;
+    *nodes.transport.next_fault.lock() = Fault::DropResponse;
     let (committed, ()) = tokio::join!(branch.commit(), async {
-        while *nodes.way.next.lock() != Fate::Arrives {
+        while *nodes.transport.next_fault.lock() != Fault::Deliver {
             tokio::task::yield_now().await;
         }
         nodes.restart();
@@ -255,14 +263,14 @@ async fn lost_commits() -> TestResult {
 
     // The transaction coordinator resolves a lost prepare itself.
     let name = PreparedName::new("atoll_lost:1")?;
-    for (id, fate) in [(13, Fate::Unanswered), (14, Fate::Lost)] {
+    for (id, fault) in [(13, Fault::DropResponse), (14, Fault::DropRequest)] {
         let branch = writing(id).await?;
-        *nodes.way.next.lock() = fate;
+        *nodes.transport.next_fault.lock() = fault;
         assert_eq!(failure(branch.prepare(&name).await), Some(ErrorKind::SiteUnavailable));
-        back(&site, &at).await?;
-        let is_prepared = fate == Fate::Unanswered;
+        wait_until_available(&site, &at).await?;
+        let is_prepared = fault == Fault::DropResponse;
         assert_eq!(site.in_doubt().await?.contains(&name), is_prepared);
-        let finished = if is_prepared { Finished::Now } else { Finished::Missing };
+        let finished = if is_prepared { FinishOutcome::Now } else { FinishOutcome::Missing };
         assert_eq!(site.finish(&name, true).await?, finished);
         assert_eq!(there(id).await?.is_some(), is_prepared);
     }
@@ -271,12 +279,19 @@ async fn lost_commits() -> TestResult {
 
 /// The first request after a restart does not use the closed stream, even if no probe has run since.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_process_between_two_questions() -> TestResult {
+async fn reconnects_after_restart_between_requests() -> TestResult {
     let nodes = Nodes::new()?;
-    let (way, address) = (nodes.network.of(NodeId(1), HERE), || Some(THERE.to_owned()));
-    let pace = Pace { every: Duration::from_secs(3600), patience: SOON };
-    let site =
-        RemoteNode::new(way, address, || false, ParticipantId(1), Caller { epoch: 1, run: 1 }, pace, all_go_on());
+    let (way, address) = (nodes.network.transport(NodeId(1), HERE), || Some(THERE.to_owned()));
+    let timing = ProbeTiming { probe_interval: Duration::from_secs(3600), outcome_timeout: TEST_TIMEOUT };
+    let site = RemoteNode::new(
+        way,
+        address,
+        || false,
+        ParticipantId(1),
+        Caller { epoch: 1, incarnation: 1 },
+        timing,
+        no_ended_incarnations(),
+    );
     let site = site.site(SiteId(1));
     // The only probe runs at the start.
     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -292,13 +307,13 @@ async fn another_process_between_two_questions() -> TestResult {
 /// Losing the node fails an open scan and an open transaction and releases their locks. The site is usable again once
 /// the node returns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn gone_and_back() -> TestResult {
+async fn recovers_after_partition_or_restart() -> TestResult {
     let nodes = Nodes::new()?;
     let site = nodes.site(1);
-    let at = made_of(&site, 20_000, "x").await?;
+    let at = create_accounts_with_domain(&site, 20_000, "x").await?;
     for is_restarted in [false, true] {
         let reader = begin(&site, Isolation::ReadCommitted).await?;
-        let mut scan = reader.scan(&at, everything(&at))?;
+        let mut scan = reader.scan(&at, full_scan(&at))?;
         scan.next().await.ok_or("rows")??;
         let writer = begin(&site, Isolation::ReadCommitted).await?;
         set(&*writer, &at, 1, 5).await?;
@@ -315,7 +330,7 @@ async fn gone_and_back() -> TestResult {
         assert_eq!(failure(writer.get(&at, &key(1)).await), Some(ErrorKind::SiteUnavailable));
         let lost = writer.commit().await.expect_err("the transaction was rolled back");
         assert_eq!(lost.outcome(), Outcome::Determinate, "{lost:?}");
-        until("the node was not marked as down", || site.is_down()).await?;
+        wait_until("the node was not marked as down", || site.is_down()).await?;
         let began = Instant::now();
         assert_eq!(failure(begin(&site, Isolation::ReadCommitted).await.map(drop)), Some(ErrorKind::SiteUnavailable));
         assert_eq!(failure(site.read(&at, &key(1), &[0]).await), Some(ErrorKind::SiteUnavailable));
@@ -325,7 +340,7 @@ async fn gone_and_back() -> TestResult {
         if is_restarted {
             nodes.restart();
         }
-        until("the node was not marked as up", || !site.is_down()).await?;
+        wait_until("the node was not marked as up", || !site.is_down()).await?;
         let next = site.begin(BranchOptions::default()).await?;
         assert_eq!(lock(&*next, &at, 1).await?.row, Some(account(1, "1@x", 100)));
         assert!(site.read(&at, &key(1), &[0]).await?.is_some());
@@ -335,26 +350,26 @@ async fn gone_and_back() -> TestResult {
 
 /// A hung node is detected by probes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn standing_still() -> TestResult {
+async fn detects_hung_node() -> TestResult {
     let nodes = Nodes::new()?;
     let site = nodes.site(1);
-    let at = made(&site, 2).await?;
+    let at = create_accounts(&site, 2).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     set(&*branch, &at, 1, 5).await?;
-    *nodes.way.next.lock() = Fate::Stuck;
+    *nodes.transport.next_fault.lock() = Fault::Hang;
     let began = Instant::now();
     assert_eq!(failure(branch.get(&at, &key(1)).await), Some(ErrorKind::SiteUnavailable));
-    assert!(site.is_down() && began.elapsed() < SOON, "{:?}", began.elapsed());
-    *nodes.way.next.lock() = Fate::Arrives;
-    back(&site, &at).await
+    assert!(site.is_down() && began.elapsed() < TEST_TIMEOUT, "{:?}", began.elapsed());
+    *nodes.transport.next_fault.lock() = Fault::Deliver;
+    wait_until_available(&site, &at).await
 }
 
 /// A new coordinator is not blocked by the old one's locks, and the old one is fenced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_newer_epoch() -> TestResult {
+async fn newer_epoch_fences_old_coordinator() -> TestResult {
     let nodes = Nodes::new()?;
     let old = nodes.site(1);
-    let at = made(&old, 3).await?;
+    let at = create_accounts(&old, 3).await?;
     let branch = begin(&old, Isolation::ReadCommitted).await?;
     set(&*branch, &at, 1, 5).await?;
     let idle = begin(&old, Isolation::ReadCommitted).await?;
@@ -371,37 +386,38 @@ async fn a_newer_epoch() -> TestResult {
         failure(idle.get(&at, &key(1)).await),
         failure(old.read(&at, &key(1), &[0]).await),
         failure(old.in_doubt().await),
-        failure(reads(&nodes.site(1), &at).await),
+        failure(read_first_account(&nodes.site(1), &at).await),
     ] {
         assert_eq!(outcome, Some(ErrorKind::CoordinatorChanged));
     }
     set(&*next, &at, 1, 7).await?;
     next.commit().await?;
     // The new coordinator can finish the old one's prepared transaction.
-    assert_eq!(new.finish(&name, true).await?, Finished::Now);
+    assert_eq!(new.finish(&name, true).await?, FinishOutcome::Now);
     assert_eq!(new.read(&at, &key(2), &[0, 1, 2]).await?, Some(account(2, "2@x", 6)));
     Ok(())
 }
 
 /// A fenced incarnation cannot change anything, even if it has not noticed. The node's next incarnation can.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_run_that_was_lost() -> TestResult {
+async fn fences_ended_incarnation() -> TestResult {
     let nodes = Nodes::new()?;
     let server = SiteServer::new(Arc::new(Engine(nodes.engine.clone())));
     nodes.network.kill(THERE);
-    nodes.network.listen(THERE, Answerers::default().with(Service::Sites, server.clone()));
-    let (lost, next) = (nodes.site_for(Caller { epoch: 1, run: 3 }), nodes.site_for(Caller { epoch: 1, run: 4 }));
-    let at = made(&lost, 3).await?;
+    nodes.network.listen(THERE, RpcHandlers::default().with(Service::Sites, server.clone()));
+    let (lost, next) =
+        (nodes.site_for(Caller { epoch: 1, incarnation: 3 }), nodes.site_for(Caller { epoch: 1, incarnation: 4 }));
+    let at = create_accounts(&lost, 3).await?;
     let branch = begin(&lost, Isolation::ReadCommitted).await?;
     set(&*branch, &at, 1, 5).await?;
-    server.learn(&Runs::new(3, [1, 2]), 1).await?;
+    server.fence_incarnations(&Incarnations::new(3, [1, 2]), 1).await?;
     // The commit may have been sent before the client noticed the fence. Its outcome is then unknown.
     let outcome = failure(branch.commit().await);
     assert!(
         matches!(outcome, Some(ErrorKind::CoordinatorChanged | ErrorKind::StatementCompletionUnknown)),
         "{outcome:?}"
     );
-    assert_eq!(failure(reads(&lost, &at).await), Some(ErrorKind::CoordinatorChanged));
+    assert_eq!(failure(read_first_account(&lost, &at).await), Some(ErrorKind::CoordinatorChanged));
     let branch = begin(&next, Isolation::ReadCommitted).await?;
     assert_eq!(lock(&*branch, &at, 1).await?.row, Some(account(1, "1@x", 100)));
     set(&*branch, &at, 1, 7).await?;
@@ -409,30 +425,30 @@ async fn a_run_that_was_lost() -> TestResult {
     // The server also receives ended incarnations from other nodes' probes.
     let branch = begin(&next, Isolation::ReadCommitted).await?;
     set(&*branch, &at, 1, 8).await?;
-    let (known, runs) = watch::channel(Runs::default());
-    let present = nodes.site_knowing(runs, Caller { epoch: 1, run: 5 });
-    known.send(Runs::new(5, [1, 5]))?;
-    present.refuse(Lost::Run(4)).await?;
+    let (known, incarnations) = watch::channel(Incarnations::default());
+    let present = nodes.site_with_incarnations(incarnations, Caller { epoch: 1, incarnation: 5 });
+    known.send(Incarnations::new(5, [1, 5]))?;
+    present.fence_incarnations(FenceTarget::Incarnation(4)).await?;
     assert!(branch.commit().await.is_err());
     let branch = begin(&present, Isolation::ReadCommitted).await?;
     assert_eq!(lock(&*branch, &at, 1).await?.row, Some(account(1, "1@x", 7)));
     branch.rollback();
     // Fencing works in a new epoch in which no other node has used the sites yet.
     nodes.engine.admit(2).await?;
-    server.learn(&Runs::new(5, [1]), 2).await?;
+    server.fence_incarnations(&Incarnations::new(5, [1]), 2).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_waits_for_whom() -> TestResult {
+async fn reports_lock_blockers() -> TestResult {
     let nodes = Nodes::new()?;
     let site = nodes.site(1);
-    let at = made(&site, 3).await?;
+    let at = create_accounts(&site, 3).await?;
     let holder = begin(&site, Isolation::ReadCommitted).await?;
     lock(&*holder, &at, 1).await?;
     let waiting = site.begin(BranchOptions::default()).await?;
     let seen = async {
-        until("the blocker was not reported", || waiting.blocked_by() == [holder.lock_owner()]).await?;
+        wait_until("the blocker was not reported", || waiting.blocked_by() == [holder.lock_owner()]).await?;
         holder.rollback();
         Ok::<_, Box<dyn std::error::Error>>(())
     };
@@ -440,22 +456,22 @@ async fn who_waits_for_whom() -> TestResult {
     seen?;
     assert!(locked?.locked);
     assert!(waiting.get(&at, &key(1)).await?.is_some());
-    until("the blocker was not cleared", || waiting.blocked_by().is_empty()).await
+    wait_until("the blocker was not cleared", || waiting.blocked_by().is_empty()).await
 }
 
 /// A request that is no longer being polled does not block other requests of the branch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn halfway() -> TestResult {
+async fn unpolled_request_does_not_block_others() -> TestResult {
     let nodes = Nodes::new()?;
     let site = nodes.site(1);
-    let at = made(&site, 3).await?;
+    let at = create_accounts(&site, 3).await?;
     let holder = begin(&site, Isolation::ReadCommitted).await?;
     lock(&*holder, &at, 1).await?;
     let branch = site.begin(BranchOptions::default()).await?;
     let mut locking = std::pin::pin!(lock(&*branch, &at, 1));
     assert!(futures::poll!(&mut locking).is_pending());
     for id in [1, 2] {
-        let found = tokio::time::timeout(SOON, branch.get(&at, &key(id))).await??;
+        let found = tokio::time::timeout(TEST_TIMEOUT, branch.get(&at, &key(id))).await??;
         assert_eq!(found, Some(account(id, &format!("{id}@x"), 100)));
     }
     holder.rollback();
@@ -465,7 +481,7 @@ async fn halfway() -> TestResult {
 
 /// Rows can be larger than a transport message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_rows() -> TestResult {
+async fn transfers_rows_larger_than_a_message() -> TestResult {
     let nodes = Nodes::new()?;
     let site = nodes.site(1);
     let columns = vec![column(1, "id", SqlType::Int4, true), column(2, "x", SqlType::Text, false)];
@@ -474,6 +490,6 @@ async fn large_rows() -> TestResult {
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     branch.apply(&at, vec![RowChange::Insert(large(1)), RowChange::Insert(large(2))]).await?;
     assert_eq!(branch.get(&at, &key(2)).await?, Some(large(2)));
-    assert_eq!(rows(&*branch, &at, everything(&at)).await?, [large(1), large(2)]);
+    assert_eq!(rows(&*branch, &at, full_scan(&at)).await?, [large(1), large(2)]);
     Ok(())
 }

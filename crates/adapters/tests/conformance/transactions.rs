@@ -1,7 +1,7 @@
 //! Checks of isolation, commit and rollback.
 
-use crate::world::{
-    LOCK_TIMEOUT, TestResult, World, account, accounts, begin, count, everything, failure, insert, key, lock, replica,
+use crate::fixture::{
+    Fixture, LOCK_TIMEOUT, TestResult, account, accounts, begin, count, failure, full_scan, insert, key, lock, replica,
     set,
 };
 use atoll_model::{ErrorKind, Row, Value};
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 const LEVELS: [Isolation; 3] = [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable];
 
-pub async fn nothing_is_seen_before_commit(world: &World) -> TestResult {
+pub async fn writes_are_invisible_before_commit(world: &Fixture) -> TestResult {
     let at = world.accounts(0).await?;
     let writer = world.begin(Isolation::ReadCommitted).await?;
     writer.apply(&at, vec![insert(1, "1@x", 1)]).await?;
@@ -41,17 +41,17 @@ pub async fn nothing_is_seen_before_commit(world: &World) -> TestResult {
 
 /// Checks that under `ReadCommitted`, all reads of a statement share one snapshot, and the next statement gets a newer
 /// one.
-pub async fn one_snapshot_for_a_statement(world: &World) -> TestResult {
+pub async fn one_snapshot_for_a_statement(world: &Fixture) -> TestResult {
     let (at, other) = (world.accounts(2).await?, world.accounts(2).await?);
     let branch = world.begin(Isolation::ReadCommitted).await?;
-    assert_eq!(count(&*branch, &at, everything(&at)).await?, 2);
+    assert_eq!(count(&*branch, &at, full_scan(&at)).await?, 2);
     world.write(&at, vec![insert(3, "3@x", 1)]).await?;
     world.write(&other, vec![insert(3, "3@x", 1)]).await?;
-    assert_eq!(count(&*branch, &other, everything(&other)).await?, 2);
+    assert_eq!(count(&*branch, &other, full_scan(&other)).await?, 2);
     assert_eq!(branch.get(&at, &key(3)).await?, None);
     branch.begin_statement();
-    assert_eq!(count(&*branch, &at, everything(&at)).await?, 3);
-    assert_eq!(count(&*branch, &other, everything(&other)).await?, 3);
+    assert_eq!(count(&*branch, &at, full_scan(&at)).await?, 3);
+    assert_eq!(count(&*branch, &other, full_scan(&other)).await?, 3);
 
     // The snapshot can be taken before the first read.
     for &isolation in world.snapshot_levels() {
@@ -60,26 +60,26 @@ pub async fn one_snapshot_for_a_statement(world: &World) -> TestResult {
         let before = world.rows(&at).await?.len();
         let id = 10 + before as i32;
         world.write(&at, vec![insert(id, &format!("{id}"), 1)]).await?;
-        assert_eq!(count(&*branch, &at, everything(&at)).await?, before, "{isolation:?}");
+        assert_eq!(count(&*branch, &at, full_scan(&at)).await?, before, "{isolation:?}");
     }
     Ok(())
 }
 
-pub async fn one_snapshot_for_a_transaction(world: &World) -> TestResult {
+pub async fn one_snapshot_for_a_transaction(world: &Fixture) -> TestResult {
     let at = world.accounts(2).await?;
     for &isolation in &world.snapshot_levels()[1..] {
         let branch = world.begin(isolation).await?;
-        let before = count(&*branch, &at, everything(&at)).await?;
+        let before = count(&*branch, &at, full_scan(&at)).await?;
         let id = 10 + before as i32;
         world.write(&at, vec![insert(id, &format!("{id}"), 1)]).await?;
         branch.begin_statement();
-        assert_eq!(count(&*branch, &at, everything(&at)).await?, before);
+        assert_eq!(count(&*branch, &at, full_scan(&at)).await?, before);
         assert_eq!(branch.get(&at, &key(id)).await?, None);
     }
     Ok(())
 }
 
-pub async fn own_writes(world: &World) -> TestResult {
+pub async fn own_writes(world: &Fixture) -> TestResult {
     let at = world.accounts(2).await?;
     for isolation in LEVELS {
         let branch = world.begin(isolation).await?;
@@ -89,7 +89,7 @@ pub async fn own_writes(world: &World) -> TestResult {
         set(&*branch, &at, 1, 7).await?;
         assert_eq!(branch.get(&at, &key(3)).await?, Some(account(3, "3@x", 1)));
         assert_eq!(branch.get(&at, &key(1)).await?, Some(account(1, "1@x", 7)));
-        assert_eq!(count(&*branch, &at, everything(&at)).await?, 3);
+        assert_eq!(count(&*branch, &at, full_scan(&at)).await?, 3);
         branch.begin_statement();
         let locked = lock(&*branch, &at, 3).await?;
         assert!(locked.row == Some(account(3, "3@x", 1)) && !locked.changed, "{locked:?}");
@@ -99,7 +99,7 @@ pub async fn own_writes(world: &World) -> TestResult {
     Ok(())
 }
 
-pub async fn dropping_rolls_back(world: &World) -> TestResult {
+pub async fn dropping_rolls_back(world: &Fixture) -> TestResult {
     let at = world.accounts(1).await?;
     let dropped = world.begin(Isolation::ReadCommitted).await?;
     dropped.apply(&at, vec![insert(8, "8@x", 1)]).await?;
@@ -108,28 +108,28 @@ pub async fn dropping_rolls_back(world: &World) -> TestResult {
     drop(dropped);
     assert!(began.elapsed() < Duration::from_millis(50), "dropping a branch must not block");
     // Its locks are released shortly afterwards.
-    let patient = world.here().begin(BranchOptions::default()).await?;
-    patient.apply(&at, vec![insert(8, "8@x", 2)]).await?;
-    set(&*patient, &at, 1, 5).await?;
-    patient.commit().await?;
+    let waiter = world.first_site().begin(BranchOptions::default()).await?;
+    waiter.apply(&at, vec![insert(8, "8@x", 2)]).await?;
+    set(&*waiter, &at, 1, 5).await?;
+    waiter.commit().await?;
     assert_eq!(world.rows(&at).await?, [account(1, "1@x", 5), account(8, "8@x", 2)]);
 
     // The same holds for a branch that is waiting for a lock.
     let holder = world.begin(Isolation::ReadCommitted).await?;
     lock(&*holder, &at, 1).await?;
-    let waiting = world.here().begin(BranchOptions::default()).await?;
+    let waiting = world.first_site().begin(BranchOptions::default()).await?;
     waiting.apply(&at, vec![insert(9, "9@x", 1)]).await?;
-    let given_up = tokio::time::timeout(LOCK_TIMEOUT, lock(&*waiting, &at, 1)).await;
-    assert!(given_up.is_err());
+    let timed_out = tokio::time::timeout(LOCK_TIMEOUT, lock(&*waiting, &at, 1)).await;
+    assert!(timed_out.is_err());
     drop(waiting);
-    let next = world.here().begin(BranchOptions::default()).await?;
+    let next = world.first_site().begin(BranchOptions::default()).await?;
     let taken = tokio::time::timeout(Duration::from_secs(5), next.apply(&at, vec![insert(9, "9@x", 2)])).await;
     taken.map_err(|_| "the dropped branch still holds its locks")??;
     Ok(())
 }
 
 /// Checks that another task can roll a branch back at any step of a call.
-pub async fn nothing_follows_a_rollback(world: &World) -> TestResult {
+pub async fn rollback_during_a_call(world: &Fixture) -> TestResult {
     for steps in 1..8 {
         // Use a new table, so that statements have to be prepared first.
         let (at, branch) = (world.accounts(0).await?, world.begin(Isolation::ReadCommitted).await?);
@@ -142,25 +142,25 @@ pub async fn nothing_follows_a_rollback(world: &World) -> TestResult {
         call.await;
         assert_eq!(world.rows(&at).await?, Vec::<Row>::new(), "after {steps} steps");
         // The branch holds no locks either.
-        world.here().begin(BranchOptions::default()).await?.apply(&at, vec![insert(1, "1@x", 2)]).await?;
+        world.first_site().begin(BranchOptions::default()).await?.apply(&at, vec![insert(1, "1@x", 2)]).await?;
     }
     Ok(())
 }
 
-pub async fn read_only(world: &World) -> TestResult {
+pub async fn read_only(world: &Fixture) -> TestResult {
     let at = world.accounts(1).await?;
     for isolation in LEVELS {
         let options = BranchOptions { isolation, read_only: true, ..BranchOptions::default() };
-        let branch = world.here().begin(options).await?;
+        let branch = world.first_site().begin(options).await?;
         assert!(branch.get(&at, &key(1)).await?.is_some());
-        let refused = branch.apply(&at, vec![RowChange::Delete(account(1, "1@x", 100))]).await;
-        assert_eq!(failure(refused), Some(ErrorKind::ReadOnlyTransaction));
+        let rejected = branch.apply(&at, vec![RowChange::Delete(account(1, "1@x", 100))]).await;
+        assert_eq!(failure(rejected), Some(ErrorKind::ReadOnlyTransaction));
         assert!(!branch.has_writes());
     }
     Ok(())
 }
 
-pub async fn lost_updates(world: &World) -> TestResult {
+pub async fn lost_updates(world: &Fixture) -> TestResult {
     let at = world.accounts(1).await?;
     for &isolation in &world.snapshot_levels()[1..] {
         let late = world.begin(isolation).await?;
@@ -175,7 +175,7 @@ pub async fn lost_updates(world: &World) -> TestResult {
 }
 
 /// Checks that only `Serializable` prevents write skew, either by validation at commit or by read locks.
-pub async fn write_skew(world: &World) -> TestResult {
+pub async fn write_skew(world: &Fixture) -> TestResult {
     for (isolation, passes) in [(Isolation::RepeatableRead, true), (Isolation::Serializable, false)] {
         let at = world.accounts(2).await?;
         let (a, b) = (world.begin(isolation).await?, world.begin(isolation).await?);
@@ -197,49 +197,49 @@ pub async fn write_skew(world: &World) -> TestResult {
         let failed: Vec<_> = [both.0, both.1].into_iter().filter_map(failure).collect();
         assert_eq!(failed.is_empty(), passes, "{isolation:?}: {failed:?}");
         let locking = [ErrorKind::SerializationFailure, ErrorKind::LockTimeout, ErrorKind::Deadlock];
-        let known = if world.traits.optimistic { &locking[..1] } else { &locking[..] };
+        let known = if world.capabilities.optimistic { &locking[..1] } else { &locking[..] };
         assert!(failed.iter().all(|kind| known.contains(kind)), "{failed:?}");
     }
     Ok(())
 }
 
 /// Checks that where `Serializable` locks its reads, other transactions cannot update those rows or insert phantoms.
-pub async fn what_is_read_is_locked(world: &World) -> TestResult {
-    if world.traits.optimistic {
+pub async fn serializable_locks_reads(world: &Fixture) -> TestResult {
+    if world.capabilities.optimistic {
         return Ok(());
     }
     let at = world.accounts(3).await?;
     let reader = world.begin(Isolation::Serializable).await?;
-    assert_eq!(count(&*reader, &at, everything(&at)).await?, 3);
+    assert_eq!(count(&*reader, &at, full_scan(&at)).await?, 3);
     let writer = world.begin(Isolation::ReadCommitted).await?;
     assert_eq!(failure(set(&*writer, &at, 1, 5).await), Some(ErrorKind::LockTimeout));
     writer.rollback();
     assert_eq!(failure(world.write(&at, vec![insert(4, "4@x", 1)]).await), Some(ErrorKind::LockTimeout));
-    assert_eq!(count(&*reader, &at, everything(&at)).await?, 3);
+    assert_eq!(count(&*reader, &at, full_scan(&at)).await?, 3);
     reader.commit().await?;
     world.write(&at, vec![insert(4, "4@x", 1)]).await?;
     // Every kind of read fails on a row that has changed since the snapshot.
-    for way in 0..4 {
+    for read_kind in 0..4 {
         let reader = world.begin(Isolation::Serializable).await?;
         reader.take_snapshot().await?;
-        let id = 10 + way;
+        let id = 10 + read_kind;
         world.write(&at, vec![insert(id, &format!("{id}@x"), 1)]).await?;
-        let all = everything(&at);
-        let failed = match way {
+        let all = full_scan(&at);
+        let failed = match read_kind {
             0 => failure(reader.get(&at, &key(id)).await),
             1 => failure(lock(&*reader, &at, id).await),
             2 => failure(count(&*reader, &at, ScanRequest { columns: vec![], ..all }).await),
             _ => failure(count(&*reader, &at, all).await),
         };
-        assert_eq!(failed, Some(ErrorKind::SerializationFailure), "{way}");
+        assert_eq!(failed, Some(ErrorKind::SerializationFailure), "{read_kind}");
     }
     Ok(())
 }
 
-pub async fn deadlocks(world: &World) -> TestResult {
+pub async fn deadlocks(world: &Fixture) -> TestResult {
     let at = world.accounts(2).await?;
-    let patient = BranchOptions { lock_timeout: Duration::from_secs(20), ..BranchOptions::default() };
-    let (a, b) = (world.here().begin(patient).await?, world.here().begin(patient).await?);
+    let waiter = BranchOptions { lock_timeout: Duration::from_secs(20), ..BranchOptions::default() };
+    let (a, b) = (world.first_site().begin(waiter).await?, world.first_site().begin(waiter).await?);
     lock(&*a, &at, 1).await?;
     lock(&*b, &at, 2).await?;
     let cross = |branch: std::sync::Arc<dyn atoll_ports::site::Branch>, at, id| async move {
@@ -259,7 +259,7 @@ fn ids(rows: &[Row]) -> Vec<Value> {
     rows.iter().map(|row| row[0].clone()).collect()
 }
 
-pub async fn savepoints(world: &World) -> TestResult {
+pub async fn savepoints(world: &Fixture) -> TestResult {
     for isolation in LEVELS {
         let at = world.accounts(1).await?;
         let branch = world.begin(isolation).await?;
@@ -291,13 +291,13 @@ pub async fn savepoints(world: &World) -> TestResult {
 }
 
 /// Checks that a failed call requires a rollback and is never partially committed.
-pub async fn failed_calls(world: &World) -> TestResult {
+pub async fn failed_calls(world: &Fixture) -> TestResult {
     let at = world.accounts(2).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;
     branch.apply(&at, vec![insert(3, "3@x", 1)]).await?;
     let mark = branch.savepoint();
-    let clash = branch.apply(&at, vec![insert(4, "4@x", 1), insert(5, "1@x", 1)]).await;
-    assert_eq!(failure(clash), Some(ErrorKind::UniqueViolation));
+    let violation = branch.apply(&at, vec![insert(4, "4@x", 1), insert(5, "1@x", 1)]).await;
+    assert_eq!(failure(violation), Some(ErrorKind::UniqueViolation));
     branch.rollback_to(mark);
     branch.apply(&at, vec![insert(6, "6@x", 1)]).await?;
     branch.commit().await?;
@@ -305,8 +305,8 @@ pub async fn failed_calls(world: &World) -> TestResult {
 
     let branch = world.begin(Isolation::ReadCommitted).await?;
     branch.apply(&at, vec![insert(7, "7@x", 1)]).await?;
-    let clash = branch.apply(&at, vec![insert(8, "8@x", 1), insert(9, "1@x", 1)]).await;
-    assert_eq!(failure(clash), Some(ErrorKind::UniqueViolation));
+    let violation = branch.apply(&at, vec![insert(8, "8@x", 1), insert(9, "1@x", 1)]).await;
+    assert_eq!(failure(violation), Some(ErrorKind::UniqueViolation));
     // The engine may commit the earlier calls or not, but must report which it did.
     let committed = branch.commit().await.is_ok();
     let left = world.rows(&at).await?;
@@ -318,8 +318,8 @@ pub async fn failed_calls(world: &World) -> TestResult {
     let branch = world.begin(Isolation::ReadCommitted).await?;
     let mark = branch.savepoint();
     for wait in [LockWait::Wait, LockWait::NoWait] {
-        let refused = branch.lock(&at, &[key(1)], LockMode::Shared, wait).await;
-        assert_eq!(failure(refused), Some(ErrorKind::LockTimeout));
+        let rejected = branch.lock(&at, &[key(1)], LockMode::Shared, wait).await;
+        assert_eq!(failure(rejected), Some(ErrorKind::LockTimeout));
         branch.rollback_to(mark);
     }
     holder.rollback();
@@ -327,26 +327,26 @@ pub async fn failed_calls(world: &World) -> TestResult {
     Ok(())
 }
 
-pub async fn statistics(world: &World) -> TestResult {
+pub async fn statistics(world: &Fixture) -> TestResult {
     let at = world.create(&accounts()).await?;
     world.write(&at, (0..500).map(|i| insert(i, &format!("{i}"), 0)).collect()).await?;
     world.analyze(&at).await?;
     let deadline = Instant::now() + Duration::from_secs(10);
     // Statistics are approximate and are fetched in the background.
     loop {
-        let found = world.here().statistics(at.fragment);
+        let found = world.first_site().statistics(at.fragment);
         if found.rows == 500 && found.bytes > 0 {
             break;
         }
         assert!(Instant::now() < deadline, "{found:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let before = world.here().statistics(at.fragment).modifications;
+    let before = world.first_site().statistics(at.fragment).modifications;
     world.write(&at, vec![insert(-1, "-1", 0)]).await?;
-    assert!(world.here().statistics(at.fragment).modifications > before);
+    assert!(world.first_site().statistics(at.fragment).modifications > before);
     // A replica that does not exist has no rows.
-    let unknown = begin(world.here(), Isolation::ReadCommitted).await?;
+    let unknown = begin(world.first_site(), Isolation::ReadCommitted).await?;
     drop(unknown);
-    assert_eq!(world.here().statistics(accounts().fragments[0].id).rows, 0);
+    assert_eq!(world.first_site().statistics(accounts().fragments[0].id).rows, 0);
     Ok(())
 }

@@ -1,14 +1,14 @@
 //! Checks of two-phase commit.
 
-use crate::world::{LOCK_TIMEOUT, TestResult, World, account, begin, failure, insert, key, lock, set};
+use crate::fixture::{Fixture, LOCK_TIMEOUT, TestResult, account, begin, failure, insert, key, lock, set};
 use atoll_model::ErrorKind;
-use atoll_ports::site::{Finished, Isolation, LockMode, LockWait, PreparedName};
+use atoll_ports::site::{FinishOutcome, Isolation, LockMode, LockWait, PreparedName};
 
-pub async fn prepared_and_finished(world: &World) -> TestResult {
+pub async fn prepared_and_finished(world: &Fixture) -> TestResult {
     let at = world.accounts(2).await?;
-    let site = world.here();
+    let site = world.first_site();
     let (keep, undo) = (PreparedName::new("atoll_test:1")?, PreparedName::new("atoll_test:2")?);
-    if !world.traits.prepares {
+    if !world.capabilities.prepares {
         let branch = world.begin(Isolation::ReadCommitted).await?;
         branch.apply(&at, vec![insert(3, "3@x", 1)]).await?;
         assert_eq!(failure(branch.prepare(&keep).await), Some(ErrorKind::NotSupported));
@@ -28,12 +28,12 @@ pub async fn prepared_and_finished(world: &World) -> TestResult {
     }
     assert_eq!(world.rows(&at).await?.len(), 2);
     assert_eq!(site.in_doubt().await?, [keep.clone(), undo.clone()]);
-    assert_eq!(site.finish(&keep, true).await?, Finished::Now);
-    assert_eq!(site.finish(&undo, false).await?, Finished::Now);
+    assert_eq!(site.finish(&keep, true).await?, FinishOutcome::Now);
+    assert_eq!(site.finish(&undo, false).await?, FinishOutcome::Now);
     assert!(site.in_doubt().await?.is_empty());
     // Finishing is idempotent.
-    assert_eq!(site.finish(&keep, true).await?, Finished::Missing);
-    assert_eq!(site.finish(&undo, false).await?, Finished::Missing);
+    assert_eq!(site.finish(&keep, true).await?, FinishOutcome::Missing);
+    assert_eq!(site.finish(&undo, false).await?, FinishOutcome::Missing);
     assert_eq!(world.rows(&at).await?[2], account(3, "3@x", 1));
 
     // A failed branch cannot be prepared.
@@ -54,8 +54,8 @@ pub async fn prepared_and_finished(world: &World) -> TestResult {
 }
 
 /// Checks that a prepared branch keeps its locks until it is finished, even if it has written nothing.
-pub async fn locks_stay(world: &World) -> TestResult {
-    if !world.traits.prepares {
+pub async fn prepared_branch_keeps_locks(world: &Fixture) -> TestResult {
+    if !world.capabilities.prepares {
         return Ok(());
     }
     let at = world.accounts(2).await?;
@@ -67,7 +67,7 @@ pub async fn locks_stay(world: &World) -> TestResult {
     let other = world.begin(Isolation::ReadCommitted).await?;
     assert_eq!(failure(lock(&*other, &at, 1).await), Some(ErrorKind::LockTimeout));
     other.rollback();
-    world.here().finish(&gid, true).await?;
+    world.first_site().finish(&gid, true).await?;
     let other = world.begin(Isolation::ReadCommitted).await?;
     set(&*other, &at, 1, 3).await?;
     other.commit().await?;
@@ -80,24 +80,24 @@ pub async fn locks_stay(world: &World) -> TestResult {
     assert!(!found[0].locked);
     if empty.has_locks() {
         empty.prepare(&gid).await?;
-        assert_eq!(world.here().finish(&gid, true).await?, Finished::Now);
+        assert_eq!(world.first_site().finish(&gid, true).await?, FinishOutcome::Now);
     }
     empty.rollback();
     holder.rollback();
 
     // A branch that has neither locked nor written leaves no prepared transaction behind.
-    let idle = begin(world.here(), Isolation::ReadCommitted).await?;
+    let idle = begin(world.first_site(), Isolation::ReadCommitted).await?;
     assert!(idle.get(&at, &key(1)).await?.is_some());
     idle.prepare(&gid).await?;
-    world.here().finish(&gid, true).await?;
+    world.first_site().finish(&gid, true).await?;
     tokio::time::sleep(LOCK_TIMEOUT / 10).await;
-    assert!(world.here().in_doubt().await?.is_empty());
+    assert!(world.first_site().in_doubt().await?.is_empty());
     Ok(())
 }
 
-pub async fn unknown_names(world: &World) -> TestResult {
+pub async fn unknown_names(world: &Fixture) -> TestResult {
     let unknown = PreparedName::new("atoll_test:unknown")?;
-    assert_eq!(world.here().finish(&unknown, true).await?, Finished::Missing);
+    assert_eq!(world.first_site().finish(&unknown, true).await?, FinishOutcome::Missing);
     for bad in ["x", "atoll_a'b", "atoll_a b", ""] {
         assert!(PreparedName::new(bad).is_err(), "{bad}");
     }

@@ -1,8 +1,11 @@
 //! Checks of window functions that partition and sort by strings that collations, padding and drivers tend to
 //! mishandle.
 
-use crate::queries::{NASTY, answers, ask, ask_sorted, int, of, sorted, texts_table, up, values};
-use crate::world::{TestResult, World};
+use crate::fixture::{Fixture, TestResult};
+use crate::queries::{
+    TRICKY_STRINGS, column_ref, executes_queries, int, run_query, run_query_sorted, sort_ascending, sorted,
+    texts_table, values,
+};
 use atoll_model::{Row, SqlType, Value};
 use atoll_ports::query::{Aggregate, Arithmetic, SiteExpr, SiteQuery, SortKey, WindowFunction};
 
@@ -10,7 +13,7 @@ fn window(function: WindowFunction, partition: Vec<SiteExpr>, order: Vec<SortKey
     SiteExpr::Window { function, partition, order, ty: SqlType::Int8 }
 }
 
-fn of_window(
+fn window_aggregate(
     function: Aggregate,
     argument: Option<SiteExpr>,
     partition: Vec<SiteExpr>,
@@ -22,10 +25,10 @@ fn of_window(
 /// Builds the expected result for the table of strings. `row` gets each row's id, its string, and the number of smaller
 /// strings.
 fn expected(row: impl Fn(i32, Option<(&str, i64)>) -> Row) -> Vec<Row> {
-    let mut texts = NASTY.to_vec();
+    let mut texts = TRICKY_STRINGS.to_vec();
     texts.sort_unstable();
     let smaller = |text: &str| texts.iter().filter(|other| **other < text).count() as i64;
-    let twice = NASTY.iter().chain(&NASTY).zip(0..);
+    let twice = TRICKY_STRINGS.iter().chain(&TRICKY_STRINGS).zip(0..);
     let mut rows: Vec<Row> = twice.map(|(text, id)| row(id, Some((text, smaller(text))))).collect();
     rows.push(row(100, None));
     sorted(rows)
@@ -35,50 +38,50 @@ fn ints<const N: usize>(id: i32, values: [i64; N]) -> Row {
     std::iter::once(Value::Int4(id)).chain(values.map(Value::Int8)).collect()
 }
 
-pub async fn numbers_and_ranks(world: &World) -> TestResult {
-    if !answers(world) {
+pub async fn numbers_and_ranks(world: &Fixture) -> TestResult {
+    if !executes_queries(world) {
         return Ok(());
     }
     let at = texts_table(world).await?;
-    let last_first = || vec![SortKey { expr: of(&at, 0), descending: true, nulls_first: false }];
-    let by_text = |nulls_first| vec![SortKey { expr: of(&at, 2), descending: false, nulls_first }];
+    let last_first = || vec![SortKey { expr: column_ref(&at, 0), descending: true, nulls_first: false }];
+    let by_text = |nulls_first| vec![SortKey { expr: column_ref(&at, 2), descending: false, nulls_first }];
     let exprs = vec![
-        of(&at, 0),
-        window(WindowFunction::RowNumber, vec![of(&at, 1)], last_first()),
-        window(WindowFunction::RowNumber, vec![of(&at, 2)], last_first()),
+        column_ref(&at, 0),
+        window(WindowFunction::RowNumber, vec![column_ref(&at, 1)], last_first()),
+        window(WindowFunction::RowNumber, vec![column_ref(&at, 2)], last_first()),
         window(WindowFunction::Rank, vec![], by_text(true)),
         window(WindowFunction::DenseRank, vec![], by_text(false)),
     ];
-    let got = ask_sorted(world, values(&at, exprs)).await?;
+    let got = run_query_sorted(world, values(&at, exprs)).await?;
     let want = expected(|id, text| match text {
         Some((_, smaller)) => {
-            let number = if id < NASTY.len() as i32 { 2 } else { 1 };
+            let number = if id < TRICKY_STRINGS.len() as i32 { 2 } else { 1 };
             ints(id, [number, number, 2 + 2 * smaller, 1 + smaller])
         }
-        None => ints(id, [1, 1, 1, 1 + NASTY.len() as i64]),
+        None => ints(id, [1, 1, 1, 1 + TRICKY_STRINGS.len() as i64]),
     });
     assert_eq!(got, want);
     Ok(())
 }
 
-pub async fn aggregates(world: &World) -> TestResult {
-    if !answers(world) {
+pub async fn aggregates(world: &Fixture) -> TestResult {
+    if !executes_queries(world) {
         return Ok(());
     }
     let at = texts_table(world).await?;
-    let by_text = || vec![SortKey { expr: of(&at, 2), descending: true, nulls_first: true }];
-    let counted = of_window(Aggregate::Count, None, vec![], by_text());
+    let by_text = || vec![SortKey { expr: column_ref(&at, 2), descending: true, nulls_first: true }];
+    let counted = window_aggregate(Aggregate::Count, None, vec![], by_text());
     let more = SiteExpr::Widen(Box::new(int(1)), SqlType::Int8);
     let exprs = vec![
-        of(&at, 0),
-        of_window(Aggregate::Count, Some(of(&at, 1)), vec![of(&at, 1)], vec![]),
-        of_window(Aggregate::Sum, Some(of(&at, 0)), vec![of(&at, 1)], vec![]),
-        of_window(Aggregate::Max, Some(of(&at, 0)), vec![], vec![]),
+        column_ref(&at, 0),
+        window_aggregate(Aggregate::Count, Some(column_ref(&at, 1)), vec![column_ref(&at, 1)], vec![]),
+        window_aggregate(Aggregate::Sum, Some(column_ref(&at, 0)), vec![column_ref(&at, 1)], vec![]),
+        window_aggregate(Aggregate::Max, Some(column_ref(&at, 0)), vec![], vec![]),
         // The default frame ends at the last peer row.
         SiteExpr::Arithmetic(Arithmetic::Add, Box::new(counted), Box::new(more), SqlType::Int8),
     ];
-    let got = ask_sorted(world, values(&at, exprs)).await?;
-    let texts = NASTY.len() as i64;
+    let got = run_query_sorted(world, values(&at, exprs)).await?;
+    let texts = TRICKY_STRINGS.len() as i64;
     let want = expected(|id, text| match text {
         Some((_, smaller)) => {
             let first = i64::from(id) % texts;
@@ -90,14 +93,14 @@ pub async fn aggregates(world: &World) -> TestResult {
     Ok(())
 }
 
-pub async fn first_of_an_order(world: &World) -> TestResult {
-    if !answers(world) {
+pub async fn order_by_window_with_limit(world: &Fixture) -> TestResult {
+    if !executes_queries(world) {
         return Ok(());
     }
     let at = texts_table(world).await?;
-    let number = window(WindowFunction::RowNumber, vec![], vec![up(of(&at, 0))]);
+    let number = window(WindowFunction::RowNumber, vec![], vec![sort_ascending(column_ref(&at, 0))]);
     let order = vec![SortKey { expr: number.clone(), descending: true, nulls_first: false }];
-    let query = SiteQuery { order, limit: Some(2), offset: 1, ..values(&at, vec![of(&at, 0), number]) };
-    assert_eq!(ask(world, query).await?, [ints(23, [24]), ints(22, [23])]);
+    let query = SiteQuery { order, limit: Some(2), offset: 1, ..values(&at, vec![column_ref(&at, 0), number]) };
+    assert_eq!(run_query(world, query).await?, [ints(23, [24]), ints(22, [23])]);
     Ok(())
 }

@@ -1,12 +1,12 @@
 //! Checks of writing rows.
 
-use crate::world::{TestResult, World, account, column, failure, insert, key, lock, table, text, update};
+use crate::fixture::{Fixture, TestResult, account, column, failure, insert, key, lock, table, text, update};
 use atoll_model::{ErrorKind, SqlType, Value};
 use atoll_ports::query::{Arithmetic, SiteExpr};
 use atoll_ports::site::{Isolation, LockMode, LockWait, RowChange};
 use std::sync::Arc;
 
-pub async fn uniqueness(world: &World) -> TestResult {
+pub async fn uniqueness(world: &Fixture) -> TestResult {
     let at = world.accounts(3).await?;
     for (change, constraint, detail) in [
         (insert(9, "2@x", 0), "accounts_email_key", "Key (email)=(2@x) already exists."),
@@ -20,19 +20,22 @@ pub async fn uniqueness(world: &World) -> TestResult {
     ] {
         let branch = world.begin(Isolation::ReadCommitted).await?;
         branch.lock(&at, &[key(1)], LockMode::Exclusive, LockWait::Wait).await?;
-        let clash = branch.apply(&at, vec![change]).await.expect_err("the value exists");
-        assert_eq!((clash.kind(), clash.constraint_name()), (ErrorKind::UniqueViolation, Some(constraint)));
-        assert_eq!(clash.detail_text(), Some(detail));
-        assert_eq!(clash.table_name(), Some("accounts"));
+        let violation = branch.apply(&at, vec![change]).await.expect_err("the value exists");
+        assert_eq!((violation.kind(), violation.constraint_name()), (ErrorKind::UniqueViolation, Some(constraint)));
+        assert_eq!(violation.detail_text(), Some(detail));
+        assert_eq!(violation.table_name(), Some("accounts"));
         let message = format!("duplicate key value violates unique constraint \"{constraint}\"");
-        assert_eq!(clash.message(), message);
+        assert_eq!(violation.message(), message);
     }
     // The duplicate is one row of a bulk insert.
     let branch = world.begin(Isolation::ReadCommitted).await?;
     let many = (10..3000).map(|i| insert(i, &format!("{}@x", if i == 1500 { 2 } else { i }), 0)).collect();
-    let clash = branch.apply(&at, many).await.expect_err("the value exists");
-    assert_eq!((clash.kind(), clash.constraint_name()), (ErrorKind::UniqueViolation, Some("accounts_email_key")));
-    assert_eq!(clash.detail_text(), Some("Key (email)=(2@x) already exists."));
+    let violation = branch.apply(&at, many).await.expect_err("the value exists");
+    assert_eq!(
+        (violation.kind(), violation.constraint_name()),
+        (ErrorKind::UniqueViolation, Some("accounts_email_key"))
+    );
+    assert_eq!(violation.detail_text(), Some("Key (email)=(2@x) already exists."));
     branch.rollback();
     // NULLs do not conflict with each other.
     let none = |id| RowChange::Insert(vec![Value::Int4(id), Value::Null, Value::Null]);
@@ -44,15 +47,15 @@ pub async fn uniqueness(world: &World) -> TestResult {
 }
 
 /// Checks single-row updates that the site computes itself.
-pub async fn changed_in_place(world: &World) -> TestResult {
+pub async fn changed_in_place(world: &Fixture) -> TestResult {
     let at = world.accounts(3).await?;
     let balance = || Box::new(SiteExpr::Column { source: 0, position: 2, ty: SqlType::Int8 });
     let number = |n: i64| Box::new(SiteExpr::Value(SqlType::Int8, Value::Int8(n)));
     let by = |how, n| vec![(2, SiteExpr::Arithmetic(how, balance(), number(n), SqlType::Int8))];
     let branch = world.begin(Isolation::ReadCommitted).await?;
-    if !world.here().updates_rows() {
-        let refused = branch.update_row(&at, &key(1), &by(Arithmetic::Add, 5)).await;
-        assert_eq!(failure(refused), Some(ErrorKind::NotSupported));
+    if !world.first_site().supports_update_row() {
+        let rejected = branch.update_row(&at, &key(1), &by(Arithmetic::Add, 5)).await;
+        assert_eq!(failure(rejected), Some(ErrorKind::NotSupported));
         return Ok(());
     }
     assert!(branch.update_row(&at, &key(1), &by(Arithmetic::Add, 5)).await?);
@@ -87,7 +90,7 @@ pub async fn changed_in_place(world: &World) -> TestResult {
 }
 
 /// Checks that uniqueness is enforced at the end of a call, not for each row.
-pub async fn exchanged_values(world: &World) -> TestResult {
+pub async fn exchanged_values(world: &Fixture) -> TestResult {
     let at = world.accounts(4).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;
     let keys: Vec<_> = (1..=4).map(key).collect();
@@ -110,7 +113,7 @@ pub async fn exchanged_values(world: &World) -> TestResult {
     Ok(())
 }
 
-pub async fn many_rows(world: &World) -> TestResult {
+pub async fn many_rows(world: &Fixture) -> TestResult {
     let tags = SqlType::Array(Box::new(SqlType::Text));
     let columns = vec![
         column(1, "a", SqlType::Int4, true),
@@ -142,7 +145,7 @@ pub async fn many_rows(world: &World) -> TestResult {
     Ok(())
 }
 
-pub async fn what_goes_before_what_comes(world: &World) -> TestResult {
+pub async fn deletes_apply_before_inserts(world: &Fixture) -> TestResult {
     let at = world.accounts(3).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;
     branch.lock(&at, &[key(1), key(2)], LockMode::Exclusive, LockWait::Wait).await?;
@@ -159,7 +162,7 @@ pub async fn what_goes_before_what_comes(world: &World) -> TestResult {
 }
 
 /// Checks that a transaction can delete a row and insert it again.
-pub async fn rows_that_are_gone(world: &World) -> TestResult {
+pub async fn delete_and_reinsert(world: &Fixture) -> TestResult {
     let at = world.accounts(1).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;
     lock(&*branch, &at, 1).await?;

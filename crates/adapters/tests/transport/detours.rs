@@ -1,90 +1,93 @@
 //! Tests of how detours are established and removed. The conformance suite checks message delivery over them.
 
-use crate::world::{ANSWERING, ASKING, BETWEEN, SOON, TestResult, answering, found, heartbeats, passing_on, soon};
+use crate::fixture::{
+    CLIENT, RELAY, SERVER, TEST_TIMEOUT, TestResult, heartbeats, unary_handler, wait_for_detour, with_relay,
+    within_timeout,
+};
 use atoll_adapters::transport::detour::Detours;
 use atoll_adapters::transport::memory::Network;
 use atoll_model::NodeId;
-use atoll_ports::transport::{Answerers, Failure, Service, Transport as _};
+use atoll_ports::transport::{RpcError, RpcHandlers, Service, Transport as _};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Starts three nodes that have reached each other. Each responds on [`Service::Sites`] with the sender's id.
-async fn three() -> TestResult<(Network, Detours)> {
+async fn start_three_nodes() -> TestResult<(Network, Detours)> {
     let network = Network::default();
     let node = |id: NodeId, address: &str| {
-        let detours = Detours::around(network.of(id, address));
-        let who = answering(|from, _| async move { Ok(Bytes::from(from.to_string())) });
-        let own: Answerers = heartbeats().with(Service::Sites, Arc::new(who));
-        network.listen(address, passing_on(&detours, own));
+        let detours = Detours::around(network.transport(id, address));
+        let identify = unary_handler(|from, _| async move { Ok(Bytes::from(from.to_string())) });
+        let own: RpcHandlers = heartbeats().with(Service::Sites, Arc::new(identify));
+        network.listen(address, with_relay(&detours, own));
         detours
     };
-    let asking = node(ASKING, "asking");
-    node(ANSWERING, "answering");
-    node(BETWEEN, "between");
+    let client = node(CLIENT, "asking");
+    node(SERVER, "answering");
+    node(RELAY, "between");
     for address in ["answering", "between"] {
-        asking.ask(address, Service::Membership, Bytes::new(), SOON).await?;
+        client.call(address, Service::Membership, Bytes::new(), TEST_TIMEOUT).await?;
     }
-    Ok((network, asking))
+    Ok((network, client))
 }
 
-async fn is_direct(detours: &Detours, address: &str) -> TestResult {
+async fn wait_until_direct(detours: &Detours, address: &str) -> TestResult {
     let ending = async {
-        while detours.to(address).is_some() {
+        while detours.relay_for(address).is_some() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    soon("direct route", ending).await
+    within_timeout("direct route", ending).await
 }
 
 #[tokio::test]
-async fn a_detour_lasts_as_long_as_the_cut() -> TestResult {
-    let (network, asking) = three().await?;
-    assert_eq!(asking.ask("answering", Service::Sites, Bytes::new(), SOON).await?, "1");
-    assert_eq!(asking.to("answering"), None);
+async fn detour_ends_when_partition_heals() -> TestResult {
+    let (network, client) = start_three_nodes().await?;
+    assert_eq!(client.call("answering", Service::Sites, Bytes::new(), TEST_TIMEOUT).await?, "1");
+    assert_eq!(client.relay_for("answering"), None);
     // Cutting one direction suffices, because no response returns.
     network.cut("answering", "asking");
-    found(&asking, "answering").await?;
-    assert_eq!(asking.to("answering").as_deref(), Some("between"));
+    wait_for_detour(&client, "answering").await?;
+    assert_eq!(client.relay_for("answering").as_deref(), Some("between"));
     // The destination sees the original sender, not the relay.
-    assert_eq!(asking.ask("answering", Service::Sites, Bytes::new(), SOON).await?, "1");
+    assert_eq!(client.call("answering", Service::Sites, Bytes::new(), TEST_TIMEOUT).await?, "1");
     network.heal();
-    is_direct(&asking, "answering").await?;
-    assert_eq!(asking.ask("answering", Service::Sites, Bytes::new(), SOON).await?, "1");
+    wait_until_direct(&client, "answering").await?;
+    assert_eq!(client.call("answering", Service::Sites, Bytes::new(), TEST_TIMEOUT).await?, "1");
     Ok(())
 }
 
 #[tokio::test]
-async fn there_is_none_to_a_node_that_is_gone_or_that_nobody_reaches() -> TestResult {
-    let (network, asking) = three().await?;
+async fn no_detour_to_dead_or_isolated_node() -> TestResult {
+    let (network, client) = start_three_nodes().await?;
     network.cut("asking", "answering");
     network.cut("between", "answering");
     for _ in 0..3 {
-        let answer = asking.ask("answering", Service::Sites, Bytes::new(), SOON).await;
-        assert!(matches!(answer, Err(Failure::Unreached(_))), "{answer:?}");
+        let outcome = client.call("answering", Service::Sites, Bytes::new(), TEST_TIMEOUT).await;
+        assert!(matches!(outcome, Err(RpcError::Unreachable(_))), "{outcome:?}");
         tokio::time::sleep(Duration::from_millis(600)).await;
     }
-    assert_eq!(asking.to("answering"), None);
+    assert_eq!(client.relay_for("answering"), None);
     network.heal();
     network.kill("answering");
-    let answer = asking.ask("answering", Service::Sites, Bytes::new(), SOON).await;
-    assert!(matches!(answer, Err(Failure::Absent(_))), "{answer:?}");
+    let outcome = client.call("answering", Service::Sites, Bytes::new(), TEST_TIMEOUT).await;
+    assert!(matches!(outcome, Err(RpcError::ConnectionRefused(_))), "{outcome:?}");
     Ok(())
 }
 
 #[tokio::test]
-async fn another_one_is_found_when_whoever_is_between_is_lost() -> TestResult {
-    let (network, asking) = three().await?;
+async fn finds_new_relay_when_relay_fails() -> TestResult {
+    let (network, client) = start_three_nodes().await?;
     network.cut("asking", "answering");
-    found(&asking, "answering").await?;
+    wait_for_detour(&client, "answering").await?;
     network.kill("between");
-    let answer = asking.ask("answering", Service::Sites, Bytes::new(), SOON).await;
+    let outcome = client.call("answering", Service::Sites, Bytes::new(), TEST_TIMEOUT).await;
     // The relay's failure must not be reported as a refusal by the destination.
-    assert!(matches!(answer, Err(Failure::Unreached(_))), "{answer:?}");
-    let fourth = Detours::around(network.of(NodeId(4), "fourth"));
-    network.listen("fourth", passing_on(&fourth, heartbeats()));
-    asking.ask("fourth", Service::Membership, Bytes::new(), SOON).await?;
-    found(&asking, "answering").await?;
-    assert_eq!(asking.to("answering").as_deref(), Some("fourth"));
+    assert!(matches!(outcome, Err(RpcError::Unreachable(_))), "{outcome:?}");
+    let fourth = Detours::around(network.transport(NodeId(4), "fourth"));
+    network.listen("fourth", with_relay(&fourth, heartbeats()));
+    client.call("fourth", Service::Membership, Bytes::new(), TEST_TIMEOUT).await?;
+    wait_for_detour(&client, "answering").await?;
+    assert_eq!(client.relay_for("answering").as_deref(), Some("fourth"));
     Ok(())
 }

@@ -2,15 +2,15 @@
 //! implementation, and the handling of faults on a real network.
 
 mod certificates;
-mod conversations;
 mod detours;
 mod faults;
+mod fixture;
 mod misdirected;
 mod proxy;
-mod questions;
-mod world;
+mod requests;
+mod streams;
 
-use world::{TestResult, World};
+use fixture::{Fixture, TestResult};
 
 /// Runs each check on each kind of network, with its own nodes.
 macro_rules! suite {
@@ -45,9 +45,9 @@ macro_rules! suite {
 
 mod conforms {
     suite! {
-        questions: answers, errors_as_they_were, panics, unknown_services, nobody_there, deadlines, answerers_are_not_broken_off,
-            large_messages, many_at_once, many_given_up, killed;
-        conversations: order, half_closed, ended_by_the_answerer, errors_as_they_were, panics, dropped, one_way, only_listening, large_messages,
-            slow_readers, many_at_once, killed;
+        requests: responses, errors_are_preserved, panics, unknown_services, connection_refused, deadlines,
+            handlers_are_not_cancelled, large_messages, many_at_once, many_cancelled, killed;
+        streams: order, half_closed, ended_by_the_handler, errors_are_preserved, panics, dropped, one_way,
+            send_only_handler_notices_drop, large_messages, slow_readers, many_at_once, killed;
     }
 }

@@ -1,6 +1,6 @@
 //! A TCP proxy that injects network faults between two nodes.
 
-use crate::world::TestResult;
+use crate::fixture::TestResult;
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -14,7 +14,7 @@ pub const FRAGILE: &[u8] = b"fragile";
 /// A proxy for one target address.
 pub struct Proxy {
     pub address: String,
-    still: watch::Sender<bool>,
+    paused: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
 
@@ -22,20 +22,20 @@ impl Proxy {
     pub async fn to(target: SocketAddr) -> TestResult<Proxy> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?.to_string();
-        let (still, stands) = watch::channel(false);
+        let (paused, paused_receiver) = watch::channel(false);
         let task = tokio::spawn(async move {
             while let (Ok((here, _)), Ok(there)) = (listener.accept().await, TcpStream::connect(target).await) {
                 let ((from, back), (from_there, to)) = (here.into_split(), there.into_split());
-                tokio::spawn(carry(from, to, stands.clone()));
-                tokio::spawn(carry(from_there, back, stands.clone()));
+                tokio::spawn(forward(from, to, paused_receiver.clone()));
+                tokio::spawn(forward(from_there, back, paused_receiver.clone()));
             }
         });
-        Ok(Proxy { address, still, task })
+        Ok(Proxy { address, paused, task })
     }
 
     /// Stops forwarding without closing any connection, as if the peer or its host had hung.
-    pub fn stand_still(&self) {
-        self.still.send_replace(true);
+    pub fn pause(&self) {
+        self.paused.send_replace(true);
     }
 }
 
@@ -45,11 +45,11 @@ impl Drop for Proxy {
     }
 }
 
-async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut still: watch::Receiver<bool>) {
+async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut paused: watch::Receiver<bool>) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
         // While paused, wait until the proxy is dropped.
-        if still.wait_for(|still| !still).await.is_err() {
+        if paused.wait_for(|paused| !paused).await.is_err() {
             return;
         }
         let carried = &mut buffer[..length];

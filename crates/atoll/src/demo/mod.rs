@@ -4,8 +4,8 @@
 //! The demo is an ordinary client. It creates the schema with SQL, loads through COPY, and queries over the wire
 //! protocol.
 
-mod copies;
 mod nodes;
+mod replicas;
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -109,11 +109,11 @@ pub async fn run(args: DemoArgs) -> ExitCode {
         // The reader of the output has closed the pipe.
         Err(DemoError::Io(e)) if e.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error @ DemoError::Site(_)) => {
-            term::fail(error);
+            term::eprint_error(error);
             ExitCode::from(2)
         }
         Err(error) => {
-            term::fail(error);
+            term::eprint_error(error);
             ExitCode::FAILURE
         }
     }
@@ -122,7 +122,7 @@ pub async fn run(args: DemoArgs) -> ExitCode {
 async fn demo(args: DemoArgs) -> Result<(), DemoError> {
     let placement = Placement::of(&args.sites, &site_names())?;
     if !build_info::IS_OPTIMIZED {
-        term::say(format_args!(
+        term::eprint_line(format_args!(
             "This is not an optimized build: it is much slower, so the default --scale is {DEFAULT_SCALE} instead of 1.\n\
              For full speed, use `cargo run --release -- demo`, which takes longer to build."
         ));
@@ -156,93 +156,95 @@ async fn demo(args: DemoArgs) -> Result<(), DemoError> {
         // Check signals first. Ctrl-C in a shell also stops the nodes, which is then not an error.
         biased;
         signal = signals.next() => {
-            term::say(format_args!("{signal}: stopped while starting"));
+            term::eprint_line(format_args!("{signal}: stopped while starting"));
             return Ok(());
         }
-        server = Served::start(&args, config) => server?,
+        server = DemoServer::start(&args, config) => server?,
     };
     let shown = tokio::select! {
         biased;
         signal = signals.next() => {
-            term::say(format_args!("{signal}: stopping"));
+            term::eprint_line(format_args!("{signal}: stopping"));
             server.stop(&mut signals).await;
             return Ok(());
         }
-        shown = show(&args, &placement, server.sql_addr()) => shown,
+        shown = load_and_query(&args, &placement, server.sql_addr()) => shown,
     };
-    if let (Ok(outlasts_a_node), false) = (&shown, args.exit) {
-        tell_how_to_connect(&args, &placement, &server, *outlasts_a_node)?;
+    if let (Ok(survives_node_loss), false) = (&shown, args.exit) {
+        print_connection_info(&args, &placement, &server, *survives_node_loss)?;
         signals.next().await;
-        term::say("stopping");
+        term::eprint_line("stopping");
     }
     server.stop(&mut signals).await;
     shown.map(|_| ())
 }
 
 /// The server or cluster that the demo runs on.
-enum Served {
+enum DemoServer {
     /// A standalone server in this process.
-    Here(Box<RunningServer>, Box<ServeConfig>),
+    Standalone(Box<RunningServer>, Box<ServeConfig>),
     /// A cluster of processes.
-    Nodes(Nodes),
+    Cluster(Nodes),
 }
 
-impl Served {
-    async fn start(args: &DemoArgs, config: ServeConfig) -> Result<Served, DemoError> {
+impl DemoServer {
+    async fn start(args: &DemoArgs, config: ServeConfig) -> Result<DemoServer, DemoError> {
         Ok(match args.nodes {
-            1 => Served::Here(Box::new(wiring::start(&config).await?), Box::new(config)),
-            nodes => Served::Nodes(Nodes::start(nodes, &config).await?),
+            1 => DemoServer::Standalone(Box::new(wiring::start(&config).await?), Box::new(config)),
+            nodes => DemoServer::Cluster(Nodes::start(nodes, &config).await?),
         })
     }
 
     fn sql_addr(&self) -> SocketAddr {
         match self {
-            Served::Here(server, _) => server.sql_addr(),
-            Served::Nodes(nodes) => nodes.last().sql,
+            DemoServer::Standalone(server, _) => server.sql_addr(),
+            DemoServer::Cluster(nodes) => nodes.last().sql,
         }
     }
 
     fn http_addr(&self) -> SocketAddr {
         match self {
-            Served::Here(server, _) => server.http_addr(),
-            Served::Nodes(nodes) => nodes.last().http,
+            DemoServer::Standalone(server, _) => server.http_addr(),
+            DemoServer::Cluster(nodes) => nodes.last().http,
         }
     }
 
     async fn stop(self, signals: &mut StopSignals) {
         match self {
-            Served::Here(server, config) => {
-                serve::stop(*server, &config, signals.again()).await;
+            DemoServer::Standalone(server, config) => {
+                serve::stop(*server, &config, signals.next_distinct()).await;
             }
-            Served::Nodes(nodes) => nodes.stop(signals.again()).await,
+            DemoServer::Cluster(nodes) => nodes.stop(signals.next_distinct()).await,
         }
     }
 }
 
 /// Returns `wanted` if it is free. Otherwise prints a message and returns port 0 on the same host.
-fn free_or_any(whose: &str, wanted: SocketAddr) -> SocketAddr {
+fn free_or_any(clients: &str, wanted: SocketAddr) -> SocketAddr {
     match TcpListener::bind(wanted) {
         Ok(_) => wanted,
         Err(error) => {
-            term::say(format_args!("could not bind {wanted} ({error}); {whose} will use another port, shown below"));
+            term::eprint_line(format_args!(
+                "could not bind {wanted} ({error}); {clients} will use another port, shown below"
+            ));
             SocketAddr::new(wanted.ip(), 0)
         }
     }
 }
 
 /// Loads the data if necessary and runs the queries. Returns true if the data would survive the loss of one node.
-async fn show(args: &DemoArgs, placement: &Placement, server: SocketAddr) -> Result<bool, DemoError> {
+async fn load_and_query(args: &DemoArgs, placement: &Placement, server: SocketAddr) -> Result<bool, DemoError> {
     let target = Target::parse(&format!("postgres://atoll@{server}/atoll"))?;
     let mut client = target.connect().await?;
     if is_loaded(args, placement, &mut client).await? {
-        term::say("Using the data of an earlier demo.");
+        term::eprint_line("Using the data of an earlier demo.");
     } else {
         load(args, placement, &target, &mut client).await?;
     }
-    ask(&mut client).await?;
-    let outlasts_a_node = copies::outlast_a_node(&mut client, args.nodes).await?;
+    run_queries(&mut client).await?;
+    let survives_node_loss = replicas::survives_node_loss(&mut client, args.nodes).await?;
     client.close().await;
-    Ok(outlasts_a_node)
+    Ok(survives_node_loss)
 }
 
 async fn is_loaded(args: &DemoArgs, placement: &Placement, client: &mut Client) -> Result<bool, DemoError> {
@@ -250,7 +252,7 @@ async fn is_loaded(args: &DemoArgs, placement: &Placement, client: &mut Client) 
     if tables.rows.is_empty() {
         return Ok(false);
     }
-    for (site, sql) in placement.moves() {
+    for (site, sql) in placement.redirect_statements() {
         let fail = |source| DemoError::Statement { doing: format!("ALTER SITE {site}"), source };
         client.query(&sql).await.map_err(fail)?;
     }
@@ -269,23 +271,26 @@ async fn is_loaded(args: &DemoArgs, placement: &Placement, client: &mut Client) 
 async fn load(args: &DemoArgs, placement: &Placement, target: &Target, client: &mut Client) -> Result<(), DemoError> {
     let began = Instant::now();
     let scale = Scale::of(args.scale);
-    term::say("Creating the sites beijing and hongkong in addition to main, and the tables of a news platform.");
+    term::eprint_line(
+        "Creating the sites beijing and hongkong in addition to main, and the tables of a news platform.",
+    );
     for (site, engine) in placement.engines() {
         report(site, &format!("external database, engine {engine}"));
     }
-    let second = copies::second_site(args.nodes);
+    let second = replicas::second_site(args.nodes);
     if let Some(second) = &second {
         report("replicas", &format!("of all data on at least two nodes; {second} holds the second replicas"));
     }
     for (title, sql) in statements(SCHEMA) {
         // Compute the label before the URL is inserted, because that may contain a password.
-        let doing = match placement::made_by(&sql) {
+        let doing = match placement::created_site_name(&sql) {
             Some(site) => format!("CREATE SITE {site}"),
             None if title.is_empty() => sql.lines().next().unwrap_or_default().to_owned(),
             None => title,
         };
         let sql = placement.apply(sql);
-        let made = second.as_ref().map_or_else(|| vec![sql.clone()], |second| copies::doubled(&sql, second));
+        let made =
+            second.as_ref().map_or_else(|| vec![sql.clone()], |second| replicas::with_second_replica(&sql, second));
         for sql in made {
             let fail = |source| DemoError::Statement { doing: doing.clone(), source };
             client.query(&sql).await.map_err(fail)?;
@@ -300,7 +305,9 @@ async fn load(args: &DemoArgs, placement: &Placement, target: &Target, client: &
         let (label, _) = title.split_once(':').unwrap_or((title.as_str(), ""));
         let start = Instant::now();
         let mut rows = 0;
-        for sql in second.as_ref().map_or_else(|| vec![sql.clone()], |second| copies::doubled(&sql, second)) {
+        for sql in
+            second.as_ref().map_or_else(|| vec![sql.clone()], |second| replicas::with_second_replica(&sql, second))
+        {
             let fail = |source| DemoError::Statement { doing: label.to_owned(), source };
             rows = client.query(&sql).await.map_err(fail)?.affected();
         }
@@ -332,11 +339,11 @@ pub async fn copy_table(
             }
         }
     });
-    let refused: Arc<Mutex<Option<String>>> = Arc::default();
+    let rejected: Arc<Mutex<Option<String>>> = Arc::default();
     let sink: Arc<RejectSink> = {
-        let refused = refused.clone();
+        let rejected = rejected.clone();
         Arc::new(move |r: &Reject<'_>| {
-            refused.lock().get_or_insert_with(|| format!("row {}: {} (SQLSTATE {})", r.line, r.reason, r.sqlstate));
+            rejected.lock().get_or_insert_with(|| format!("row {}: {} (SQLSTATE {})", r.line, r.reason, r.sqlstate));
             Ok(())
         })
     };
@@ -347,8 +354,8 @@ pub async fn copy_table(
     if let Some(failure) = outcome.failure {
         return Err(failure);
     }
-    match refused.lock().take() {
-        Some(row) => Err(LoadError::RowRefused(row)),
+    match rejected.lock().take() {
+        Some(row) => Err(LoadError::RowRejected(row)),
         None => Ok(()),
     }
 }
@@ -364,7 +371,7 @@ async fn load_table(table: Table, scale: Scale, target: &Target, jobs: usize) ->
 }
 
 fn report(label: &str, text: &str) {
-    term::say(format_args!("  {label:<14} {text}"));
+    term::eprint_line(format_args!("  {label:<14} {text}"));
 }
 
 fn rows_in(rows: u64, elapsed: Duration) -> String {
@@ -372,8 +379,8 @@ fn rows_in(rows: u64, elapsed: Duration) -> String {
 }
 
 /// Runs the example queries, and prints each one's result, duration and plan.
-async fn ask(client: &mut Client) -> Result<(), DemoError> {
-    let colour = term::colours(&io::stdout());
+async fn run_queries(client: &mut Client) -> Result<(), DemoError> {
+    let colour = term::supports_colour(&io::stdout());
     let style = Style { format: Format::Aligned, expanded: false, tuples_only: false, null: String::new() };
     let mut out = io::stdout().lock();
     for (title, sql) in statements(QUERIES) {
@@ -411,11 +418,11 @@ async fn timed(client: &mut Client, sql: &str) -> Result<(QueryResult, f64), Cli
     Ok((result, start.elapsed().as_secs_f64() * 1e3))
 }
 
-fn tell_how_to_connect(
+fn print_connection_info(
     args: &DemoArgs,
     placement: &Placement,
-    server: &Served,
-    outlasts_a_node: bool,
+    server: &DemoServer,
+    survives_node_loss: bool,
 ) -> io::Result<()> {
     let (sql, http) = (server.sql_addr(), server.http_addr());
     let mut out = io::stdout().lock();
@@ -427,8 +434,8 @@ fn tell_how_to_connect(
         "  curl -s http://{http}/query -H 'content-type: application/json' -d '{{\"query\": \"SELECT count(*) FROM users\"}}'"
     )?;
     writeln!(out, "Or open the console in a browser:\n  http://{http}/console")?;
-    if let Served::Nodes(nodes) = server {
-        let also = if outlasts_a_node { ", even after one of them has failed" } else { "" };
+    if let DemoServer::Cluster(nodes) = server {
+        let also = if survives_node_loss { ", even after one of them has failed" } else { "" };
         writeln!(out, "You can connect to any node{also}:")?;
         for node in nodes.all() {
             writeln!(
@@ -451,7 +458,7 @@ fn tell_how_to_connect(
 
 /// Returns the names of the sites that the schema creates.
 fn site_names() -> Vec<String> {
-    statements(SCHEMA).iter().filter_map(|(_, sql)| placement::made_by(sql)).collect()
+    statements(SCHEMA).iter().filter_map(|(_, sql)| placement::created_site_name(sql)).collect()
 }
 
 /// Splits a script into statements, each with the comment lines that precede it.
@@ -481,7 +488,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scripts_are_cut_into_titled_statements() {
+    fn splits_scripts_into_titled_statements() {
         let found = statements("-- Head\n\n-- One\n-- two\nSELECT 1\n-- inside\n;\nSELECT 2;\n");
         assert_eq!(found, [("One two".into(), "SELECT 1\n-- inside\n".into()), (String::new(), "SELECT 2".to_owned())]);
     }

@@ -20,7 +20,7 @@ use atoll_server::units::ByteSize;
 
 /// The timeout for the nodes to form a cluster.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An error in starting the demo cluster.
 #[derive(Debug, thiserror::Error)]
@@ -35,7 +35,7 @@ pub enum NodeError {
     },
     /// A process exited, after printing the reason.
     #[error("node {id} exited ({status}); see its output above")]
-    Ended {
+    Exited {
         /// The node's ID.
         id: u16,
         /// The exit status.
@@ -43,7 +43,7 @@ pub enum NodeError {
     },
     /// The nodes did not form a cluster in time.
     #[error("the nodes did not form a cluster within {} s{}", STARTUP_TIMEOUT.as_secs(), .0.as_ref().map(|e| format!(": {e}")).unwrap_or_default())]
-    Late(Option<ClientError>),
+    Timeout(Option<ClientError>),
     /// No free port was found.
     #[error("could not find a free port: {0}")]
     Port(#[from] io::Error),
@@ -74,8 +74,11 @@ impl Node {
         first: Option<SocketAddr>,
     ) -> Result<Node, NodeError> {
         let failed = |source| NodeError::Process { id, source };
-        let (sql, http) =
-            if id == 1 { (settled(config.sql_addr)?, settled(config.http_addr.first())?) } else { (free()?, free()?) };
+        let (sql, http) = if id == 1 {
+            (with_concrete_port(config.sql_addr)?, with_concrete_port(config.http_addr.first())?)
+        } else {
+            (free_address()?, free_address()?)
+        };
         let mut command = Command::new(std::env::current_exe().map_err(failed)?);
         command.env_remove(atoll_server::systemd::NOTIFY_SOCKET);
         command.arg("serve").arg("--node-id").arg(id.to_string());
@@ -98,37 +101,37 @@ pub struct Nodes(Vec<Node>);
 impl Nodes {
     /// Starts a cluster, and waits until every node has a site and accepts clients.
     pub async fn start(count: u16, config: &ServeConfig) -> Result<Nodes, NodeError> {
-        term::say(format_args!("Starting a cluster of {count} processes."));
-        let (first, share) = (free()?, memory::share(count));
+        term::eprint_line(format_args!("Starting a cluster of {count} processes."));
+        let (first, share) = (free_address()?, memory::share(count));
         let mut nodes = Nodes(vec![Node::start(1, config, share, first, None)?]);
         for id in 2..=count {
-            nodes.0.push(Node::start(id, config, share, free()?, Some(first))?);
+            nodes.0.push(Node::start(id, config, share, free_address()?, Some(first))?);
         }
-        nodes.find_together(Instant::now() + STARTUP_TIMEOUT).await?;
+        nodes.wait_until_formed(Instant::now() + STARTUP_TIMEOUT).await?;
         Ok(nodes)
     }
 
-    async fn find_together(&mut self, deadline: Instant) -> Result<(), NodeError> {
+    async fn wait_until_formed(&mut self, deadline: Instant) -> Result<(), NodeError> {
         let mut last = None;
         while Instant::now() < deadline {
             for node in &mut self.0 {
                 let ended = node.process.try_wait().map_err(|source| NodeError::Process { id: node.id, source })?;
                 if let Some(status) = ended {
-                    return Err(NodeError::Ended { id: node.id, status });
+                    return Err(NodeError::Exited { id: node.id, status });
                 }
             }
-            match self.least_sites().await {
+            match self.min_site_count().await {
                 Ok(sites) if sites >= self.0.len() => return Ok(()),
                 Ok(_) => {}
                 Err(error) => last = Some(error),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err(NodeError::Late(last))
+        Err(NodeError::Timeout(last))
     }
 
     /// Returns the lowest count of nodes with a site that any node reports.
-    async fn least_sites(&self) -> Result<usize, ClientError> {
+    async fn min_site_count(&self) -> Result<usize, ClientError> {
         let mut least = usize::MAX;
         for node in &self.0 {
             least = least.min(self.sites(node.sql).await?);
@@ -155,7 +158,7 @@ impl Nodes {
     }
 
     /// Stops all processes gracefully, or immediately once `force` completes.
-    pub async fn stop<T>(mut self, impatient: impl Future<Output = T>) {
+    pub async fn stop<T>(mut self, force: impl Future<Output = T>) {
         // A shell sends signals to all processes, but a service manager sends them only to this one.
         for id in self.0.iter().filter_map(|node| node.process.id()) {
             terminate(id).await;
@@ -168,7 +171,7 @@ impl Nodes {
         };
         tokio::select! {
             () = all => {}
-            _ = impatient => {}
+            _ = force => {}
         }
     }
 }
@@ -187,10 +190,10 @@ fn data(base: &Path, id: u16) -> std::path::PathBuf {
 }
 
 /// Replaces port 0 with a free port, because other processes need to know the address.
-fn settled(wanted: SocketAddr) -> io::Result<SocketAddr> {
-    if wanted.port() == 0 { free() } else { Ok(wanted) }
+fn with_concrete_port(wanted: SocketAddr) -> io::Result<SocketAddr> {
+    if wanted.port() == 0 { free_address() } else { Ok(wanted) }
 }
 
-fn free() -> io::Result<SocketAddr> {
+fn free_address() -> io::Result<SocketAddr> {
     Ok((Ipv4Addr::LOCALHOST, free_port()?).into())
 }

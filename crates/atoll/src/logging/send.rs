@@ -1,11 +1,11 @@
 //! Sends the log to a collector, in addition to standard error.
 //!
-//! Invariant: logging never blocks. If [`QUEUE`] entries are pending, new ones are dropped and counted.
+//! Invariant: logging never blocks. If [`QUEUE_CAPACITY`] entries are pending, new ones are dropped and counted.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use atoll_adapters::logs::{Collector, Entry, Undelivered};
+use atoll_adapters::logs::{Collector, DeliveryError, Entry};
 use metrics::counter;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -14,20 +14,20 @@ use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 
-const QUEUE: usize = 10_000;
+const QUEUE_CAPACITY: usize = 10_000;
 
 /// Maximum number of entries per request.
-const BATCH: usize = 500;
+const MAX_BATCH_ENTRIES: usize = 500;
 
 /// Maximum number of bytes sent for a message or field.
-const TEXT: usize = 4096;
+const MAX_TEXT_BYTES: usize = 4096;
 
 /// The batching interval, which is also the initial retry delay. The delay doubles up to a maximum.
-const PAUSE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const FLUSH_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The timeout for sending the remaining entries at shutdown.
-const LAST: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The `tracing` layer that queues entries.
 pub struct Queue(mpsc::Sender<Entry>);
@@ -35,20 +35,20 @@ pub struct Queue(mpsc::Sender<Entry>);
 /// A handle to the task that sends entries.
 pub struct Sender {
     task: JoinHandle<()>,
-    ends: CancellationToken,
+    shutdown: CancellationToken,
 }
 
 /// Starts sending to `collector`. Requires a tokio runtime.
-pub fn to(collector: Collector) -> (Queue, Sender) {
-    let ((queue, entries), ends) = (mpsc::channel(QUEUE), CancellationToken::new());
-    (Queue(queue), Sender { task: tokio::spawn(send(collector, entries, ends.clone())), ends })
+pub fn start(collector: Collector) -> (Queue, Sender) {
+    let ((queue, entries), shutdown) = (mpsc::channel(QUEUE_CAPACITY), CancellationToken::new());
+    (Queue(queue), Sender { task: tokio::spawn(send(collector, entries, shutdown.clone())), shutdown })
 }
 
 impl Sender {
     /// Sends the remaining entries, giving up after a short timeout.
     pub async fn finish(self) {
-        self.ends.cancel();
-        let _ = tokio::time::timeout(LAST, self.task).await;
+        self.shutdown.cancel();
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.task).await;
     }
 }
 
@@ -56,40 +56,42 @@ fn count(outcome: &'static str, entries: usize) {
     counter!("atoll_log_entries_total", "outcome" => outcome).increment(entries as u64);
 }
 
-async fn send(collector: Collector, mut entries: mpsc::Receiver<Entry>, ends: CancellationToken) {
-    let (mut batch, mut pause, mut told) = (Vec::new(), PAUSE, false);
-    while !(ends.is_cancelled() && batch.is_empty() && entries.is_empty()) {
-        if !batch.is_empty() || entries.len() < BATCH {
-            ends.run_until_cancelled(tokio::time::sleep(pause)).await;
+async fn send(collector: Collector, mut entries: mpsc::Receiver<Entry>, shutdown: CancellationToken) {
+    let (mut batch, mut pause, mut warned) = (Vec::new(), FLUSH_INTERVAL, false);
+    while !(shutdown.is_cancelled() && batch.is_empty() && entries.is_empty()) {
+        if !batch.is_empty() || entries.len() < MAX_BATCH_ENTRIES {
+            shutdown.run_until_cancelled(tokio::time::sleep(pause)).await;
         }
-        batch.extend(std::iter::from_fn(|| entries.try_recv().ok()).take(BATCH - batch.len()));
+        batch.extend(std::iter::from_fn(|| entries.try_recv().ok()).take(MAX_BATCH_ENTRIES - batch.len()));
         if batch.is_empty() {
             continue;
         }
         let outcome = collector.send(&batch).await;
-        if let (Err(Undelivered::ForNow(why) | Undelivered::Throttled(_, why) | Undelivered::Refused(_, why)), false) =
-            (&outcome, told)
+        if let (
+            Err(DeliveryError::Transient(why) | DeliveryError::Throttled(_, why) | DeliveryError::Rejected(_, why)),
+            false,
+        ) = (&outcome, warned)
         {
             tracing::warn!(why, "could not send the log to the collector in log.send");
         }
-        told = outcome.is_err();
+        warned = outcome.is_err();
         let refused = match outcome {
             Ok(()) => 0,
-            Err(Undelivered::Refused(refused, _)) => refused,
-            Err(Undelivered::ForNow(_) | Undelivered::Throttled(..)) if ends.is_cancelled() => return,
-            Err(Undelivered::Throttled(delay, _)) => {
-                pause = (2 * pause).min(LONGEST_PAUSE).max(delay);
+            Err(DeliveryError::Rejected(refused, _)) => refused,
+            Err(DeliveryError::Transient(_) | DeliveryError::Throttled(..)) if shutdown.is_cancelled() => return,
+            Err(DeliveryError::Throttled(delay, _)) => {
+                pause = (2 * pause).min(MAX_RETRY_DELAY).max(delay);
                 continue;
             }
-            Err(Undelivered::ForNow(_)) => {
-                pause = (2 * pause).min(LONGEST_PAUSE);
+            Err(DeliveryError::Transient(_)) => {
+                pause = (2 * pause).min(MAX_RETRY_DELAY);
                 continue;
             }
         };
         count("refused", refused);
         count("sent", batch.len().saturating_sub(refused));
         batch.clear();
-        pause = PAUSE;
+        pause = FLUSH_INTERVAL;
     }
 }
 
@@ -100,12 +102,12 @@ impl<S: Subscriber> Layer<S> for Queue {
         if target == module_path!() {
             return;
         }
-        let Ok(place) = self.0.try_reserve() else { return count("dropped", 1) };
+        let Ok(permit) = self.0.try_reserve() else { return count("dropped", 1) };
         let time = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as i64);
         let mut fields =
             Fields(Entry { id: rand::random(), time, level, target, message: String::new(), fields: vec![] });
         event.record(&mut fields);
-        place.send(fields.0);
+        permit.send(fields.0);
     }
 }
 
@@ -113,7 +115,7 @@ struct Fields(Entry);
 
 impl Visit for Fields {
     fn record_str(&mut self, field: &Field, value: &str) {
-        let value = value[..value.floor_char_boundary(TEXT)].to_owned();
+        let value = value[..value.floor_char_boundary(MAX_TEXT_BYTES)].to_owned();
         match field.name() {
             "message" => self.0.message = value,
             name => self.0.fields.push((name, value)),
@@ -151,7 +153,7 @@ mod tests {
         for protocol in ["otlp", "elasticsearch"] {
             let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
             let url = format!("{protocol}+http://{}", listener.local_addr().expect("a bound socket"));
-            let (queue, sender) = to(Collector::open(&url, "test".to_owned()).expect("a valid URL"));
+            let (queue, sender) = start(Collector::open(&url, "test".to_owned()).expect("a valid URL"));
             tracing::subscriber::with_default(tracing_subscriber::registry().with(queue), || {
                 tracing::info!(target: "test", "an entry");
             });
@@ -165,13 +167,13 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_holds_up_nobody() {
+    fn full_queue_does_not_block() {
         let (queue, mut entries) = mpsc::channel(2);
         tracing::subscriber::with_default(tracing_subscriber::registry().with(Queue(queue)), || {
-            (0..5).for_each(|n| tracing::info!(n, "{}", "€".repeat(TEXT)));
+            (0..5).for_each(|n| tracing::info!(n, "{}", "€".repeat(MAX_TEXT_BYTES)));
         });
         let kept: Vec<Entry> = std::iter::from_fn(|| entries.try_recv().ok()).collect();
         assert_eq!(kept.iter().map(|entry| entry.fields[0].1.as_str()).collect::<Vec<_>>(), ["0", "1"]);
-        assert_eq!(kept[0].message, "€".repeat(TEXT / 3));
+        assert_eq!(kept[0].message, "€".repeat(MAX_TEXT_BYTES / 3));
     }
 }

@@ -11,9 +11,9 @@ use atoll_cli::free_port::free_port;
 use tempfile::TempDir;
 
 use super::k2v::{BUCKET, Client, Key, REGION};
+use crate::local_cluster::retry_until_ok;
 use crate::servers::Process;
-use crate::three::until;
-use crate::{BenchError, wrong};
+use crate::{BenchError, unexpected};
 
 /// The Garage executable.
 pub struct Program {
@@ -26,10 +26,10 @@ impl Program {
         match Command::new(path).arg("--version").output() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error.into()),
-            Ok(said) if String::from_utf8_lossy(&said.stdout).contains("k2v") => {
+            Ok(output) if String::from_utf8_lossy(&output.stdout).contains("k2v") => {
                 Ok(Some(Program { path: path.into() }))
             }
-            Ok(_) => Err(wrong(format!("{} was built without K2V", path.display()))),
+            Ok(_) => Err(unexpected(format!("{} was built without K2V", path.display()))),
         }
     }
 
@@ -81,30 +81,33 @@ impl<'a> Garage<'a> {
             garage.nodes.push(Node { configuration, port, process: Process::start(command, "-KILL", data)? });
         }
         for at in 0..garage.nodes.len() {
-            until(async || garage.tell(at, "status").await).await?;
-            let address = garage.tell(at, "node id --quiet").await?;
+            retry_until_ok(async || garage.run_command(at, "status").await).await?;
+            let address = garage.run_command(at, "node id --quiet").await?;
             if at > 0 {
-                garage.tell(0, &format!("node connect {address}")).await?;
+                garage.run_command(0, &format!("node connect {address}")).await?;
             }
             let id = address.split('@').next().unwrap_or_default();
-            until(async || garage.tell(0, &format!("layout assign --zone z{at} --capacity 1G {id}")).await).await?;
+            retry_until_ok(async || {
+                garage.run_command(0, &format!("layout assign --zone z{at} --capacity 1G {id}")).await
+            })
+            .await?;
         }
         let Key { id, secret } = &garage.key;
-        for order in [
+        for arguments in [
             "layout apply --version 1".to_owned(),
             format!("bucket create {BUCKET}"),
             format!("key import --yes {id} {secret}"),
             format!("bucket allow --read --write {BUCKET} --key {id}"),
         ] {
-            until(async || garage.tell(0, &order).await).await?;
+            retry_until_ok(async || garage.run_command(0, &arguments).await).await?;
         }
         Ok(garage)
     }
 
     /// Runs a Garage command against a node and returns its output.
-    async fn tell(&self, at: usize, order: &str) -> Result<String, BenchError> {
+    async fn run_command(&self, at: usize, arguments: &str) -> Result<String, BenchError> {
         let mut command = tokio::process::Command::from(self.program.command(&self.nodes[at].configuration));
-        let output = command.args(order.split_whitespace()).output().await?;
+        let output = command.args(arguments.split_whitespace()).output().await?;
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
@@ -118,21 +121,21 @@ impl<'a> Garage<'a> {
     /// called once.
     pub async fn repair(&self) -> Result<(), BenchError> {
         // A node that ran so briefly may not have stored its peers.
-        let address = self.tell(2, "node id --quiet").await?;
+        let address = self.run_command(2, "node id --quiet").await?;
         for at in [0, 1] {
-            self.tell(at, &format!("node connect {address}")).await?;
+            self.run_command(at, &format!("node connect {address}")).await?;
         }
         // `repair tables` skips K2V, but a new version of the same layout triggers a comparison of all tables.
-        self.tell(0, "layout apply --version 2").await.map(drop)
+        self.run_command(0, "layout apply --version 2").await.map(drop)
     }
 
     /// Returns the number of items stored on a node.
     pub async fn items(&self, at: usize) -> Result<usize, BenchError> {
-        let statistics = self.tell(at, "stats").await?;
+        let statistics = self.run_command(at, "stats").await?;
         let items = statistics.split_whitespace().skip_while(|word| *word != "k2v_item").nth(1);
         items
             .and_then(|count| count.parse().ok())
-            .ok_or_else(|| wrong(format!("no item count in Garage's statistics: {statistics}")))
+            .ok_or_else(|| unexpected(format!("no item count in Garage's statistics: {statistics}")))
     }
 
     /// Connects to the first node.

@@ -10,7 +10,7 @@ use hyper::{Method, Request, StatusCode};
 use tokio_rustls::rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 
 use crate::http::{HOST, Http};
-use crate::{BenchError, wrong};
+use crate::{BenchError, unexpected};
 
 pub const BUCKET: &str = "bench";
 pub const REGION: &str = "garage";
@@ -38,13 +38,13 @@ impl Client {
 
     /// Returns the causality token needed to replace an item, or `None` if the item does not exist.
     pub async fn token(&mut self, key: i32) -> Result<Option<HeaderValue>, BenchError> {
-        let mut head = self.ask(Method::GET, Some(key), None, String::new()).await?;
+        let mut head = self.request(Method::GET, Some(key), None, String::new()).await?;
         Ok(head.headers.remove(TOKEN))
     }
 
     /// Writes an item. Without its token, the old value is kept as a sibling.
     pub async fn put(&mut self, key: i32, value: String, token: Option<HeaderValue>) -> Result<(), BenchError> {
-        self.ask(Method::PUT, Some(key), token, value).await.map(drop)
+        self.request(Method::PUT, Some(key), token, value).await.map(drop)
     }
 
     /// Inserts a batch of new items.
@@ -53,11 +53,13 @@ impl Client {
             let value = base64::engine::general_purpose::STANDARD.encode(value);
             serde_json::json!({ "pk": PARTITION, "sk": key.to_string(), "ct": null, "v": value })
         };
-        self.ask(Method::POST, None, None, items.map(item).collect::<serde_json::Value>().to_string()).await.map(drop)
+        self.request(Method::POST, None, None, items.map(item).collect::<serde_json::Value>().to_string())
+            .await
+            .map(drop)
     }
 
     /// Sends a signed request for an item, or for the bucket if `key` is `None`.
-    async fn ask(
+    async fn request(
         &mut self,
         method: Method,
         key: Option<i32>,
@@ -90,13 +92,13 @@ impl Client {
         if head.status.is_success() || (method == Method::GET && head.status == StatusCode::NOT_FOUND) {
             return Ok(head);
         }
-        Err(wrong(format!("Garage returned {}: {}", head.status, body.escape_ascii())))
+        Err(unexpected(format!("Garage returned {}: {}", head.status, body.escape_ascii())))
     }
 }
 
 /// Returns the current time in the format `20130524T000000Z`.
 fn now() -> Result<String, BenchError> {
-    let seconds = SystemTime::UNIX_EPOCH.elapsed().map_err(wrong)?.as_secs();
+    let seconds = SystemTime::UNIX_EPOCH.elapsed().map_err(unexpected)?.as_secs();
     let (year, month, day) = civil_from_days((seconds / 86_400) as i64);
     Ok(format!("{year}{month:02}{day:02}T{:02}{:02}{:02}Z", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60))
 }

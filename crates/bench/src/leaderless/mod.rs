@@ -14,14 +14,14 @@ use std::time::{Duration, Instant};
 
 use tokio_postgres::NoTls;
 
+use super::local_cluster::{check_count, retry_until_ok};
 use super::pgbench::Options;
 use super::report::Table;
 use super::servers::Server;
-use super::three::{counts, until};
-use super::{BenchError, wrong};
+use super::{BenchError, unexpected};
 
 /// The options for an unfragmented table with a replica on each node.
-const COPIES: &str = "sites = 'main, node2, node3'";
+const REPLICA_OPTIONS: &str = "sites = 'main, node2, node3'";
 /// The initial number of rows in a table. Keys start at 0.
 const ROWS: i32 = 10_000;
 const NO_GARAGE: &str = "Garage was not found. Install it, or specify its path with --garage.";
@@ -38,14 +38,14 @@ pub async fn run(options: &Options<'_>, garage: &Path, outage_seconds: u32) -> R
 }
 
 async fn connect(node: &Server) -> Result<tokio_postgres::Client, BenchError> {
-    let (client, connection) = tokio_postgres::connect(&node.url("atoll"), NoTls).await.map_err(refusal)?;
+    let (client, connection) = tokio_postgres::connect(&node.url("atoll"), NoTls).await.map_err(client_error)?;
     tokio::spawn(connection);
     Ok(client)
 }
 
 /// Converts a client error, including the server's message, which its `Display` omits.
-fn refusal(error: tokio_postgres::Error) -> BenchError {
-    error.as_db_error().map_or_else(|| wrong(&error), wrong)
+fn client_error(error: tokio_postgres::Error) -> BenchError {
+    error.as_db_error().map_or_else(|| unexpected(&error), unexpected)
 }
 
 /// Waits until all replicas of all tables are up to date, so that one measurement does not affect the next. Returns the
@@ -53,8 +53,9 @@ fn refusal(error: tokio_postgres::Error) -> BenchError {
 async fn catch_up(node: &Server) -> Result<Duration, BenchError> {
     let began = Instant::now();
     let behind = "SELECT count(*) FROM atoll.leaderless_copies WHERE NOT (reachable AND in_sync)";
-    until(async || counts(node, behind, 0).await).await?;
-    until(async || counts(node, "SELECT count(*) FROM atoll.replicas WHERE state <> 'serving'", 0).await).await?;
+    retry_until_ok(async || check_count(node, behind, 0).await).await?;
+    retry_until_ok(async || check_count(node, "SELECT count(*) FROM atoll.replicas WHERE state <> 'serving'", 0).await)
+        .await?;
     Ok(began.elapsed())
 }
 

@@ -12,35 +12,35 @@ use futures::future::try_join_all;
 
 use super::garage::{Garage, Program};
 use super::store::{Store, VALUE, Write, Writer};
-use super::{COPIES, NO_GARAGE, ROWS, catch_up};
+use super::{NO_GARAGE, REPLICA_OPTIONS, ROWS, catch_up};
+use crate::local_cluster::{check_count, nodes, query_values, retry_until_ok};
 use crate::report::{Table, ratio};
 use crate::servers::{Process, Server};
-use crate::three::{ask, counts, nodes, until};
-use crate::{BenchError, wrong};
+use crate::{BenchError, unexpected};
 
 /// Total writes per second of all clients.
 const RATE: u32 = 500;
 const CLIENTS: i32 = 10;
 /// The size of a row's key and value in bytes.
 const ROW: usize = size_of::<i32>() + VALUE;
-const GARAGE_PATIENCE: Duration = Duration::from_secs(60);
+const GARAGE_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The writes performed during the outage.
-struct Written {
+struct OutageWrites {
     per_second: f64,
     distinct: usize,
 }
 
-struct Figures {
-    written: Written,
+struct OutageResult {
+    written: OutageWrites,
     /// The time from the restart until the node responds. The next field is the time until it has caught up, if it did.
-    answers: Duration,
-    has_all: Option<Duration>,
+    responds_after: Duration,
+    caught_up_after: Option<Duration>,
     received_bytes: Option<f64>,
 }
 
 /// Repeatedly writes random keys from a new range that is as large as the existing one.
-async fn write(store: Store<'_>, span: Duration) -> Result<Written, BenchError> {
+async fn write(store: Store<'_>, span: Duration) -> Result<OutageWrites, BenchError> {
     let writers = try_join_all((0..CLIENTS).map(|_| store.connect())).await?;
     let began = Instant::now();
     let work = |(mut writer, own): (Writer, i32)| async move {
@@ -56,65 +56,71 @@ async fn write(store: Store<'_>, span: Duration) -> Result<Written, BenchError> 
     };
     let each = try_join_all(writers.into_iter().zip(0..).map(work)).await?;
     let per_second = each.iter().map(|(count, _)| f64::from(*count)).sum::<f64>() / began.elapsed().as_secs_f64();
-    Ok(Written { per_second, distinct: each.iter().map(|(_, keys)| keys).sum() })
+    Ok(OutageWrites { per_second, distinct: each.iter().map(|(_, keys)| keys).sum() })
 }
 
 fn process(node: &mut Server) -> Result<&mut Process, BenchError> {
-    node.process.as_mut().ok_or_else(|| wrong("node was not started by the benchmark"))
+    node.process.as_mut().ok_or_else(|| unexpected("node was not started by the benchmark"))
 }
 
-async fn at_atoll(replication: &str, span: Duration, memory: u64) -> Result<Figures, BenchError> {
+async fn measure_atoll(replication: &str, span: Duration, memory: u64) -> Result<OutageResult, BenchError> {
     let mut nodes = nodes(memory).await?;
-    Store::table(&nodes, "kept", &format!("{COPIES}, {replication}")).await?;
+    Store::table(&nodes, "kept", &format!("{REPLICA_OPTIONS}, {replication}")).await?;
     process(&mut nodes[2])?.kill()?;
-    until(async || counts(&nodes[0], "SELECT count(*) FROM atoll.nodes WHERE state = 'alive'", 2).await).await?;
-    until(async || ask(&nodes[0], "UPDATE kept SET value = value WHERE id = 0").await).await?;
+    retry_until_ok(async || check_count(&nodes[0], "SELECT count(*) FROM atoll.nodes WHERE state = 'alive'", 2).await)
+        .await?;
+    retry_until_ok(async || query_values(&nodes[0], "UPDATE kept SET value = value WHERE id = 0").await).await?;
     let written = write(Store::Table(&nodes, "kept"), span).await?;
 
     let began = Instant::now();
-    process(&mut nodes[2])?.revive()?;
-    until(async || ask(&nodes[2], "SELECT 1").await).await?;
-    let answers = began.elapsed();
+    process(&mut nodes[2])?.restart_if_exited()?;
+    retry_until_ok(async || query_values(&nodes[2], "SELECT 1").await).await?;
+    let responds_after = began.elapsed();
     catch_up(&nodes[2]).await?;
-    until(async || counts(&nodes[2], "SELECT count(*) FROM kept", ROWS as usize + written.distinct).await).await?;
-    let has_all = Some(began.elapsed());
+    retry_until_ok(async || {
+        check_count(&nodes[2], "SELECT count(*) FROM kept", ROWS as usize + written.distinct).await
+    })
+    .await?;
+    let caught_up_after = Some(began.elapsed());
 
-    let received = ask(&nodes[2], "SELECT received_bytes FROM atoll.leaderless_copies WHERE site = 'node3'").await?;
+    let received =
+        query_values(&nodes[2], "SELECT received_bytes FROM atoll.leaderless_copies WHERE site = 'node3'").await?;
     // VERIFY returns one summary row, plus one row for each finding.
-    if ask(&nodes[0], "VERIFY TABLE kept").await?.len() != 1 {
-        return Err(wrong("replicas differ after the outage"));
+    if query_values(&nodes[0], "VERIFY TABLE kept").await?.len() != 1 {
+        return Err(unexpected("replicas differ after the outage"));
     }
-    Ok(Figures { written, answers, has_all, received_bytes: received.concat().parse().ok() })
+    Ok(OutageResult { written, responds_after, caught_up_after, received_bytes: received.concat().parse().ok() })
 }
 
-async fn at_garage(program: &Program, span: Duration) -> Result<Figures, BenchError> {
+async fn measure_garage(program: &Program, span: Duration) -> Result<OutageResult, BenchError> {
     let mut garage = Garage::start(program, 1).await?;
     Store::garage(&garage).await?;
     garage.nodes[2].process.kill()?;
     let written = write(Store::Garage(&garage), span).await?;
 
     let began = Instant::now();
-    garage.nodes[2].process.revive()?;
-    until(async || garage.items(2).await).await?;
-    let (answers, mut has_all) = (began.elapsed(), None);
+    garage.nodes[2].process.restart_if_exited()?;
+    retry_until_ok(async || garage.items(2).await).await?;
+    let (responds_after, mut caught_up_after) = (began.elapsed(), None);
     garage.repair().await?;
-    while has_all.is_none() && began.elapsed() < GARAGE_PATIENCE {
+    while caught_up_after.is_none() && began.elapsed() < GARAGE_CATCH_UP_TIMEOUT {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        has_all = (garage.items(2).await? == ROWS as usize + written.distinct).then(|| began.elapsed());
+        caught_up_after = (garage.items(2).await? == ROWS as usize + written.distinct).then(|| began.elapsed());
     }
-    Ok(Figures { written, answers, has_all, received_bytes: None })
+    Ok(OutageResult { written, responds_after, caught_up_after, received_bytes: None })
 }
 
 /// Runs the benchmark.
 pub async fn run(garage: Option<&Program>, span: Duration, memory: u64) -> Result<Table, BenchError> {
-    term::say(format_args!("leaderless, outage: {span:?} on Atoll"));
-    let leaderless = ("replication = 'leaderless'", at_atoll("replication = 'leaderless'", span, memory).await?);
-    term::say(format_args!("leaderless, outage: {span:?} on the comparison system"));
+    term::eprint_line(format_args!("leaderless, outage: {span:?} on Atoll"));
+    let leaderless = ("replication = 'leaderless'", measure_atoll("replication = 'leaderless'", span, memory).await?);
+    term::eprint_line(format_args!("leaderless, outage: {span:?} on the comparison system"));
     let peer = match garage {
-        Some(program) => ("Garage's K2V", at_garage(program, span).await?),
-        None => {
-            ("replication = 'all'", at_atoll("replication = 'all', on_replica_down = 'catch_up'", span, memory).await?)
-        }
+        Some(program) => ("Garage's K2V", measure_garage(program, span).await?),
+        None => (
+            "replication = 'all'",
+            measure_atoll("replication = 'all', on_replica_down = 'catch_up'", span, memory).await?,
+        ),
     };
     let mut table = Table::new(
         format!("Catching up after an outage of {span:?}"),
@@ -128,14 +134,14 @@ pub async fn run(garage: Option<&Program>, span: Duration, memory: u64) -> Resul
             "ratio to row bytes",
         ],
     );
-    for (name, Figures { written, answers, has_all, received_bytes }) in [leaderless, peer] {
+    for (name, OutageResult { written, responds_after, caught_up_after, received_bytes }) in [leaderless, peer] {
         let seconds = |time: Duration| format!("{:.2}", time.as_secs_f64());
         table.row([
             name.to_owned(),
             format!("{:.0}", written.per_second),
             written.distinct.to_string(),
-            seconds(answers),
-            has_all.map_or_else(|| format!("more than {}", GARAGE_PATIENCE.as_secs()), seconds),
+            seconds(responds_after),
+            caught_up_after.map_or_else(|| format!("more than {}", GARAGE_CATCH_UP_TIMEOUT.as_secs()), seconds),
             received_bytes.map_or_else(|| "-".to_owned(), |bytes| format!("{bytes:.0}")),
             ratio(received_bytes.unwrap_or(f64::NAN), (written.distinct * ROW) as f64),
         ]);

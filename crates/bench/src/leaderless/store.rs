@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use tokio_postgres::Statement;
 
 use super::garage::Garage;
-use super::{ROWS, catch_up, connect, k2v, random_text, refusal};
+use super::{ROWS, catch_up, client_error, connect, k2v, random_text};
+use crate::local_cluster::{query_values, retry_until_ok};
 use crate::servers::Server;
-use crate::three::{ask, until};
-use crate::{BenchError, wrong};
+use crate::{BenchError, unexpected};
 
 /// The size of a value in bytes.
 pub const VALUE: usize = 200;
@@ -38,10 +38,11 @@ pub enum Writer {
 impl<'a> Store<'a> {
     /// Creates and fills a table with the given options.
     pub async fn table(nodes: &'a [Server], name: &'a str, options: &str) -> Result<Self, BenchError> {
-        ask(&nodes[0], &format!("CREATE TABLE {name} (id int PRIMARY KEY, value text) WITH ({options})")).await?;
+        query_values(&nodes[0], &format!("CREATE TABLE {name} (id int PRIMARY KEY, value text) WITH ({options})"))
+            .await?;
         let rows: Vec<String> = (0..ROWS).map(|id| format!("({id}, '{}')", random_text(VALUE))).collect();
-        for some in rows.chunks(1000) {
-            ask(&nodes[0], &format!("INSERT INTO {name} VALUES {}", some.join(", "))).await?;
+        for chunk in rows.chunks(1000) {
+            query_values(&nodes[0], &format!("INSERT INTO {name} VALUES {}", chunk.join(", "))).await?;
         }
         catch_up(&nodes[0]).await?;
         Ok(Store::Table(nodes, name))
@@ -50,8 +51,8 @@ impl<'a> Store<'a> {
     /// Fills Garage with the same amount of data.
     pub async fn garage(garage: &'a Garage<'a>) -> Result<Self, BenchError> {
         let mut client = garage.connect().await?;
-        for some in (0..ROWS).collect::<Vec<_>>().chunks(1000) {
-            client.load(some.iter().map(|id| (*id, random_text(VALUE)))).await?;
+        for chunk in (0..ROWS).collect::<Vec<_>>().chunks(1000) {
+            client.load(chunk.iter().map(|id| (*id, random_text(VALUE)))).await?;
         }
         let store = Store::Garage(garage);
         store.catch_up().await?;
@@ -63,12 +64,12 @@ impl<'a> Store<'a> {
         match self {
             Store::Table(nodes, _) => catch_up(&nodes[0]).await.map(drop),
             Store::Garage(garage) => {
-                until(async || {
+                retry_until_ok(async || {
                     let items = [garage.items(0).await?, garage.items(1).await?, garage.items(2).await?];
                     if items == [items[0]; 3] {
                         Ok(())
                     } else {
-                        Err(wrong(format!("Garage's nodes have {items:?} items")))
+                        Err(unexpected(format!("Garage's nodes have {items:?} items")))
                     }
                 })
                 .await
@@ -89,9 +90,10 @@ impl<'a> Store<'a> {
             Store::Garage(garage) => garage.connect().await.map(Writer::K2v),
             Store::Table(nodes, table) => {
                 let client = connect(&nodes[0]).await?;
-                let insert = client.prepare(&format!("INSERT INTO {table} VALUES ($1, $2)")).await.map_err(refusal)?;
+                let insert =
+                    client.prepare(&format!("INSERT INTO {table} VALUES ($1, $2)")).await.map_err(client_error)?;
                 let update = format!("UPDATE {table} SET value = $2 WHERE id = $1");
-                Ok(Writer::Sql { update: client.prepare(&update).await.map_err(refusal)?, client, insert })
+                Ok(Writer::Sql { update: client.prepare(&update).await.map_err(client_error)?, client, insert })
             }
         }
     }
@@ -109,9 +111,9 @@ impl Writer {
             }
             Writer::Sql { client, insert, update } => {
                 let (statement, sent) = (if write == Write::Update { update } else { insert }, Instant::now());
-                match client.execute(&*statement, &[&key, &value]).await.map_err(refusal)? {
+                match client.execute(&*statement, &[&key, &value]).await.map_err(client_error)? {
                     1 => Ok(sent.elapsed()),
-                    count => Err(wrong(format!("write of key {key} changed {count} rows"))),
+                    count => Err(unexpected(format!("write of key {key} changed {count} rows"))),
                 }
             }
         }

@@ -9,14 +9,14 @@ use atoll_cli::term;
 
 use super::garage::{Garage, Program};
 use super::store::{Store, VALUE, Write};
-use super::{COPIES, NO_GARAGE, ROWS};
+use super::{NO_GARAGE, REPLICA_OPTIONS, ROWS};
 use crate::BenchError;
+use crate::local_cluster::nodes;
 use crate::report::{Table, median, ratio};
 use crate::servers::processor_seconds;
-use crate::three::nodes;
 
 /// The measurements of all rounds for one store.
-struct Figures {
+struct Measurements {
     /// The unused keys for inserts.
     keys: RangeFrom<i32>,
     /// The median latency of each round, in milliseconds.
@@ -25,29 +25,36 @@ struct Figures {
     /// The total number of inserted rows. The next two fields are the CPU seconds spent on them by the client's node
     /// and by the other nodes.
     inserted: usize,
-    own: f64,
-    others: f64,
+    own_cpu_seconds: f64,
+    other_cpu_seconds: f64,
 }
 
 /// Writes with one client for `span`. Returns the latency of each write in milliseconds.
-async fn once(
+async fn measure_latencies(
     store: Store<'_>,
     write: Write,
     keys: impl Iterator<Item = i32>,
     span: Duration,
 ) -> Result<Vec<f64>, BenchError> {
     let (mut writer, mut latencies) = (store.connect().await?, vec![]);
-    let began = Instant::now();
-    for key in keys.take_while(|_| began.elapsed() < span) {
+    let started = Instant::now();
+    for key in keys.take_while(|_| started.elapsed() < span) {
         latencies.push(writer.write(write, key).await?.as_secs_f64() * 1e3);
     }
     store.catch_up().await?;
     Ok(latencies)
 }
 
-impl Figures {
+impl Measurements {
     fn new() -> Self {
-        Figures { keys: ROWS.., inserts: vec![], updates: vec![], inserted: 0, own: 0.0, others: 0.0 }
+        Measurements {
+            keys: ROWS..,
+            inserts: vec![],
+            updates: vec![],
+            inserted: 0,
+            own_cpu_seconds: 0.0,
+            other_cpu_seconds: 0.0,
+        }
     }
 
     async fn add_round(&mut self, store: Store<'_>, span: Duration) -> Result<(), BenchError> {
@@ -56,14 +63,14 @@ impl Figures {
             (each[0], each[1..].iter().sum::<f64>())
         };
         let before = used();
-        let inserts = once(store, Write::Insert, &mut self.keys, span).await?;
+        let inserts = measure_latencies(store, Write::Insert, &mut self.keys, span).await?;
         let after = used();
         self.inserted += inserts.len();
-        self.own += after.0 - before.0;
-        self.others += after.1 - before.1;
+        self.own_cpu_seconds += after.0 - before.0;
+        self.other_cpu_seconds += after.1 - before.1;
         self.inserts.push(median(&inserts));
         let keys = std::iter::repeat_with(|| rand::random_range(0..ROWS));
-        self.updates.push(median(&once(store, Write::Update, keys, span).await?));
+        self.updates.push(median(&measure_latencies(store, Write::Update, keys, span).await?));
         Ok(())
     }
 }
@@ -76,11 +83,11 @@ pub async fn run(program: Option<&Program>, rounds: u32, span: Duration, memory:
     for (name, table, options) in [
         ("plain table", "plain", "sites = 'main'".to_owned()),
         ("leaderless, one replica", "single", leaderless("sites = 'main'")),
-        ("leaderless, write_quorum = 1", "w1", leaderless(COPIES)),
-        ("leaderless, write_quorum = 2", "w2", leaderless(&format!("{COPIES}, write_quorum = 2"))),
-        ("replication = 'all'", "copied", format!("{COPIES}, replication = 'all'")),
+        ("leaderless, write_quorum = 1", "w1", leaderless(REPLICA_OPTIONS)),
+        ("leaderless, write_quorum = 2", "w2", leaderless(&format!("{REPLICA_OPTIONS}, write_quorum = 2"))),
+        ("replication = 'all'", "copied", format!("{REPLICA_OPTIONS}, replication = 'all'")),
     ] {
-        stores.push((name, Store::table(&nodes, table, &options).await?, Figures::new()));
+        stores.push((name, Store::table(&nodes, table, &options).await?, Measurements::new()));
     }
     let mut garages = vec![];
     if let Some(program) = program {
@@ -88,12 +95,12 @@ pub async fn run(program: Option<&Program>, rounds: u32, span: Duration, memory:
         garages.push(("Garage's K2V, write quorum 2", Garage::start(program, 2).await?));
     }
     for (name, garage) in &garages {
-        stores.push((name, Store::garage(garage).await?, Figures::new()));
+        stores.push((name, Store::garage(garage).await?, Measurements::new()));
     }
     for round in 1..=rounds {
-        for (name, store, figures) in &mut stores {
-            term::say(format_args!("leaderless, writes: round {round} of {rounds}, {name}"));
-            figures.add_round(*store, span).await?;
+        for (name, store, measurements) in &mut stores {
+            term::eprint_line(format_args!("leaderless, writes: round {round} of {rounds}, {name}"));
+            measurements.add_round(*store, span).await?;
         }
     }
 
@@ -109,19 +116,19 @@ pub async fn run(program: Option<&Program>, rounds: u32, span: Duration, memory:
             "other nodes, µs per INSERT",
         ],
     );
-    let medians = |figures: &Figures| [median(&figures.inserts), median(&figures.updates)];
+    let medians = |measurements: &Measurements| [median(&measurements.inserts), median(&measurements.updates)];
     let plain = medians(&stores[0].2);
-    for (name, _, figures) in &stores {
-        let [insert, update] = medians(figures);
-        let each = |seconds: f64| format!("{:.0}", seconds * 1e6 / figures.inserted as f64);
+    for (name, _, measurements) in &stores {
+        let [insert, update] = medians(measurements);
+        let each = |seconds: f64| format!("{:.0}", seconds * 1e6 / measurements.inserted as f64);
         table.row([
             (*name).to_owned(),
             format!("{insert:.3}"),
             ratio(insert, plain[0]),
             format!("{update:.3}"),
             ratio(update, plain[1]),
-            each(figures.own),
-            each(figures.others),
+            each(measurements.own_cpu_seconds),
+            each(measurements.other_cpu_seconds),
         ]);
     }
     table.note(format!(

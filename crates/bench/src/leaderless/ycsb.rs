@@ -9,18 +9,18 @@ use atoll_cli::term;
 use futures::future::try_join_all;
 use tokio_postgres::Statement;
 
-use super::{COPIES, ROWS, catch_up, connect, random_text, refusal};
+use super::{REPLICA_OPTIONS, ROWS, catch_up, client_error, connect, random_text};
+use crate::local_cluster::{nodes, query_values};
 use crate::report::{Table, median, ratio};
 use crate::servers::Server;
-use crate::three::{ask, nodes};
-use crate::{BenchError, wrong};
+use crate::{BenchError, unexpected};
 
 const CLIENTS: usize = 12;
 /// Number of fields per row.
 const FIELDS: usize = 10;
-const FIELD: usize = 100;
+const FIELD_BYTES: usize = 100;
 /// Maximum number of rows per scan.
-const SCAN: i64 = 100;
+const MAX_SCAN_ROWS: i64 = 100;
 
 #[derive(Clone, Copy)]
 enum Operation {
@@ -71,7 +71,7 @@ impl Keys {
 
 /// Returns random field values for a row, as SQL.
 fn fields() -> String {
-    [(); FIELDS].map(|()| format!("'{}'", random_text(FIELD))).join(", ")
+    [(); FIELDS].map(|()| format!("'{}'", random_text(FIELD_BYTES))).join(", ")
 }
 
 /// A connection with the prepared statements for one table.
@@ -87,7 +87,7 @@ struct Session {
 impl Session {
     async fn new(node: &Server, table: &str) -> Result<Session, BenchError> {
         let client = connect(node).await?;
-        let prepare = async |sql: String| client.prepare(&sql).await.map_err(refusal);
+        let prepare = async |sql: String| client.prepare(&sql).await.map_err(client_error);
         let update = |field| prepare(format!("UPDATE {table} SET field{field} = $2 WHERE id = $1"));
         Ok(Session {
             read: prepare(format!("SELECT * FROM {table} WHERE id = $1")).await?,
@@ -102,30 +102,39 @@ impl Session {
         static NEXT: AtomicI32 = AtomicI32::new(ROWS);
         let rows = match operation {
             Operation::Read => self.client.execute(&self.read, &[&key]).await,
-            Operation::Scan => self.client.execute(&self.scan, &[&key, &rand::random_range(1..=SCAN)]).await,
+            Operation::Scan => self.client.execute(&self.scan, &[&key, &rand::random_range(1..=MAX_SCAN_ROWS)]).await,
             Operation::Update => {
-                self.client.execute(&self.updates[rand::random_range(0..FIELDS)], &[&key, &random_text(FIELD)]).await
+                self.client
+                    .execute(&self.updates[rand::random_range(0..FIELDS)], &[&key, &random_text(FIELD_BYTES)])
+                    .await
             }
             Operation::Insert => {
-                self.client.execute(&self.insert, &[&NEXT.fetch_add(1, Ordering::Relaxed), &random_text(FIELD)]).await
+                self.client
+                    .execute(&self.insert, &[&NEXT.fetch_add(1, Ordering::Relaxed), &random_text(FIELD_BYTES)])
+                    .await
             }
         };
-        if rows.map_err(refusal)? > 0 { Ok(()) } else { Err(wrong(format!("key {key} was not found"))) }
+        if rows.map_err(client_error)? > 0 { Ok(()) } else { Err(unexpected(format!("key {key} was not found"))) }
     }
 }
 
 /// Runs a workload on all sessions for `span`. Returns operations per second.
-async fn once(sessions: &[Session], workload: Workload, keys: &Keys, span: Duration) -> Result<f64, BenchError> {
-    let ((_, mostly, other, share), began) = (workload, Instant::now());
+async fn measure_throughput(
+    sessions: &[Session],
+    workload: Workload,
+    keys: &Keys,
+    span: Duration,
+) -> Result<f64, BenchError> {
+    let ((_, main, other, share), started) = (workload, Instant::now());
     let work = async |session: &Session| {
         let mut count = 0.0;
-        while began.elapsed() < span {
-            session.perform(if rand::random_bool(share) { other } else { mostly }, keys.at(rand::random())).await?;
+        while started.elapsed() < span {
+            session.perform(if rand::random_bool(share) { other } else { main }, keys.at(rand::random())).await?;
             count += 1.0;
         }
         Ok::<f64, BenchError>(count)
     };
-    Ok(try_join_all(sessions.iter().map(work)).await?.iter().sum::<f64>() / began.elapsed().as_secs_f64())
+    Ok(try_join_all(sessions.iter().map(work)).await?.iter().sum::<f64>() / started.elapsed().as_secs_f64())
 }
 
 /// Runs the YCSB benchmark.
@@ -134,10 +143,13 @@ pub async fn run(rounds: u32, span: Duration, memory: u64) -> Result<Table, Benc
     let columns = (0..FIELDS).map(|field| format!("field{field} text")).collect::<Vec<_>>().join(", ");
     let rows: Vec<String> = (0..ROWS).map(|id| format!("({id}, {})", fields())).collect();
     for (table, options) in TABLES {
-        ask(&nodes[0], &format!("CREATE TABLE {table} (id int PRIMARY KEY, {columns}) WITH ({COPIES}, {options})"))
-            .await?;
+        query_values(
+            &nodes[0],
+            &format!("CREATE TABLE {table} (id int PRIMARY KEY, {columns}) WITH ({REPLICA_OPTIONS}, {options})"),
+        )
+        .await?;
         for some in rows.chunks(500) {
-            ask(&nodes[0], &format!("INSERT INTO {table} VALUES {}", some.join(", "))).await?;
+            query_values(&nodes[0], &format!("INSERT INTO {table} VALUES {}", some.join(", "))).await?;
         }
         sessions.push(try_join_all(nodes.iter().cycle().take(CLIENTS).map(|node| Session::new(node, table))).await?);
     }
@@ -148,11 +160,11 @@ pub async fn run(rounds: u32, span: Duration, memory: u64) -> Result<Table, Benc
     let (mut table, mut longest) = (Table::new("YCSB, operations per second", &head), Duration::ZERO);
     for workload in WORKLOADS {
         for (distribution, keys) in [("uniform", Keys::new(0.0)), ("zipfian", Keys::new(0.99))] {
-            term::say(format_args!("leaderless, YCSB: {}, {distribution}", workload.0));
+            term::eprint_line(format_args!("leaderless, YCSB: {}, {distribution}", workload.0));
             let mut measured = TABLES.map(|_| vec![]);
             for _ in 0..rounds {
                 for (sessions, measured) in sessions.iter().zip(&mut measured) {
-                    measured.push(once(sessions, workload, &keys, span).await?);
+                    measured.push(measure_throughput(sessions, workload, &keys, span).await?);
                     longest = longest.max(catch_up(&nodes[0]).await?);
                 }
             }
@@ -162,9 +174,9 @@ pub async fn run(rounds: u32, span: Duration, memory: u64) -> Result<Table, Benc
         }
     }
     table.note(format!(
-        "Median of {rounds} alternating rounds of {span:.1?}. {} rows of {FIELDS} fields of {FIELD} bytes, \
+        "Median of {rounds} alternating rounds of {span:.1?}. {} rows of {FIELDS} fields of {FIELD_BYTES} bytes, \
 replicated on three nodes; {CLIENTS} clients spread over the nodes; prepared statements; scans of 1 to \
-{SCAN} rows. Quorums apply to both reads and writes, and 'all' reads the nearest replica. After each \
+{MAX_SCAN_ROWS} rows. Quorums apply to both reads and writes, and 'all' reads the nearest replica. After each \
 round, all replicas caught up within {longest:.2?}.",
         term::thousands(ROWS as u64),
     ));
@@ -176,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_as_popular_as_their_skew_says() {
+    fn key_frequency_follows_skew() {
         let hits = |skew| {
             let (keys, mut hits) = (Keys::new(skew), vec![0; ROWS as usize]);
             (0..ROWS).for_each(|step| hits[keys.at((f64::from(step) + 0.5) / f64::from(ROWS)) as usize] += 1);

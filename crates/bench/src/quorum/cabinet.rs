@@ -13,8 +13,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::writes::{Store, once};
-use super::{ask, create_group};
+use super::writes::{Store, measure_round};
+use super::{create_group, query_values};
 use crate::BenchError;
 use crate::pgbench::Options;
 use crate::report::{Table, median, ratio};
@@ -37,8 +37,8 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
             let (name, listener) = (format!("m{at}_of_{size}"), TcpListener::bind("127.0.0.1:0").await?);
             let url = format!("postgres://atoll@{}/{name}", listener.local_addr()?);
             proxies.spawn(delay(listener, server.port, STEP * at));
-            ask(&server, &format!("CREATE DATABASE {name}")).await?;
-            ask(&atoll, &format!("CREATE SITE {name} ENGINE postgres OPTIONS (url '{url}')")).await?;
+            query_values(&server, &format!("CREATE DATABASE {name}")).await?;
+            query_values(&atoll, &format!("CREATE SITE {name} ENGINE postgres OPTIONS (url '{url}')")).await?;
             members.push(name);
         }
         let mut measured = [("majority", vec![]), ("cabinet", vec![])];
@@ -46,9 +46,9 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
             create_group(&atoll, rule, &members.join(", "), &format!(", quorum '{rule}'")).await?;
         }
         for round in 1..=options.rounds {
-            term::say(format_args!("quorum, {size} members: round {round} of {}", options.rounds));
+            term::eprint_line(format_args!("quorum, {size} members: round {round} of {}", options.rounds));
             for (rule, latencies) in &mut measured {
-                latencies.push(once(Store::Table(&atoll, rule), 1, span).await?.latency_ms);
+                latencies.push(measure_round(Store::Table(&atoll, rule), 1, span).await?.latency_ms);
             }
         }
         let [majority, cabinet] = measured.map(|(_, latencies)| median(&latencies));
@@ -67,33 +67,33 @@ the first follower, twice that for the second, and so on.",
 async fn delay(listener: TcpListener, port: u16, by: Duration) {
     while let Ok((client, _)) = listener.accept().await {
         // Errors are ignored. The client sees the connection close.
-        tokio::spawn(carry(client, port, by));
+        tokio::spawn(proxy_connection(client, port, by));
     }
 }
 
-async fn carry(mut client: TcpStream, port: u16, by: Duration) -> io::Result<()> {
+async fn proxy_connection(mut client: TcpStream, port: u16, by: Duration) -> io::Result<()> {
     let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
     // Several chunks can be in flight at once, as on a high-latency link.
-    let (line, mut on_the_line) = mpsc::channel(1024);
+    let (sender, mut in_flight) = mpsc::channel(1024);
     let send = async move {
-        let mut piece = vec![0; 64 << 10];
+        let mut chunk = vec![0; 64 << 10];
         loop {
-            let length = from_client.read(&mut piece).await?;
-            if length == 0 || line.send((Instant::now() + by, piece[..length].to_vec())).await.is_err() {
+            let length = from_client.read(&mut chunk).await?;
+            if length == 0 || sender.send((Instant::now() + by, chunk[..length].to_vec())).await.is_err() {
                 return Ok(());
             }
         }
     };
     let arrive = async {
-        while let Some((due, piece)) = on_the_line.recv().await {
+        while let Some((due, chunk)) = in_flight.recv().await {
             // Skip the timer, which would round a zero delay up to a millisecond.
             if !by.is_zero() {
                 tokio::time::sleep_until(due).await;
             }
-            to_server.write_all(&piece).await?;
+            to_server.write_all(&chunk).await?;
         }
         to_server.shutdown().await
     };

@@ -14,10 +14,10 @@ use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tempfile::TempDir;
 
-use super::until;
+use super::retry_until_ok;
 use crate::http::Http;
 use crate::servers::Process;
-use crate::{BenchError, wrong};
+use crate::{BenchError, unexpected};
 
 /// A running etcd cluster.
 pub struct Etcd {
@@ -30,11 +30,11 @@ pub struct Etcd {
 impl Etcd {
     /// Starts the cluster. Returns `None` if the program is not installed.
     pub fn start(program: &Path) -> Result<Option<Etcd>, BenchError> {
-        let said = match Command::new(program).arg("--version").output() {
+        let version_output = match Command::new(program).arg("--version").output() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             output => String::from_utf8_lossy(&output?.stdout).into_owned(),
         };
-        let version = said.split_whitespace().nth(2).unwrap_or("of unknown version").to_owned();
+        let version = version_output.split_whitespace().nth(2).unwrap_or("of unknown version").to_owned();
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let peers = [free_port()?, free_port()?, free_port()?];
         let all = peers.map(|peer| format!("m{peer}={}", url(peer))).join(",");
@@ -54,14 +54,14 @@ impl Etcd {
 
     /// Returns the leader's client port.
     pub async fn leader(&self) -> Result<u16, BenchError> {
-        until(async || {
+        retry_until_ok(async || {
             for (port, _) in &self.members {
                 let metrics = Http::connect(*port).await?.get("/metrics").await?;
                 if metrics.split(|byte| *byte == b'\n').any(|line| line == b"etcd_server_is_leader 1") {
                     return Ok(*port);
                 }
             }
-            Err(wrong("etcd has no leader"))
+            Err(unexpected("etcd has no leader"))
         })
         .await
     }
@@ -74,7 +74,7 @@ impl Client {
     pub async fn connect(port: u16) -> Result<Client, BenchError> {
         let stream = tokio::net::TcpStream::connect(("127.0.0.1", port)).await?;
         stream.set_nodelay(true)?;
-        let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await.map_err(wrong)?;
+        let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await.map_err(unexpected)?;
         tokio::spawn(connection);
         Ok(Client(sender))
     }
@@ -82,14 +82,14 @@ impl Client {
     /// Sets a key.
     pub async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), BenchError> {
         let head = Request::post("http://127.0.0.1/etcdserverpb.KV/Put").header("content-type", "application/grpc");
-        let request = head.header("te", "trailers").body(put_request(key, value).into()).map_err(wrong)?;
-        self.0.ready().await.map_err(wrong)?;
-        let (head, body) = self.0.send_request(request).await.map_err(wrong)?.into_parts();
-        let body = body.collect().await.map_err(wrong)?;
+        let request = head.header("te", "trailers").body(put_request(key, value).into()).map_err(unexpected)?;
+        self.0.ready().await.map_err(unexpected)?;
+        let (head, body) = self.0.send_request(request).await.map_err(unexpected)?.into_parts();
+        let body = body.collect().await.map_err(unexpected)?;
         // An error response has no body, and its status is in the headers.
         let end = body.trailers().unwrap_or(&head.headers);
         let is_done = end.get("grpc-status").is_some_and(|status| status == "0");
-        if is_done { Ok(()) } else { Err(wrong(format!("etcd rejected a put: {end:?}"))) }
+        if is_done { Ok(()) } else { Err(unexpected(format!("etcd rejected a put: {end:?}"))) }
     }
 }
 

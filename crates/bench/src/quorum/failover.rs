@@ -12,11 +12,11 @@ use atoll_cli::free_port::free_port;
 use atoll_cli::term;
 use tempfile::TempDir;
 
-use super::{NODE_SITES, PATIENCE, ask, counts, create_group, nodes, until};
+use super::{NODE_SITES, WAIT_TIMEOUT, check_count, create_group, nodes, query_values, retry_until_ok};
 use crate::pgbench::Options;
 use crate::report::{Table, median};
 use crate::servers::{Process, Server, postgres_user};
-use crate::{BenchError, wrong};
+use crate::{BenchError, unexpected};
 
 const SERVER_SITES: [&str; 3] = ["m1", "m2", "m3"];
 const WRITE: &str = "UPDATE kept SET value = md5(value) WHERE id = 1";
@@ -33,14 +33,14 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     let programs = program("mariadb-install-db").zip(program("mariadbd"));
     if let Some((install, server)) = &programs {
         let members = SERVER_SITES.iter().map(|_| mariadb(install, server)).collect::<Result<_, _>>()?;
-        row("three MariaDB servers", of_servers("mysql", members, kills).await?);
+        row("three MariaDB servers", external_server_gaps("mysql", members, kills).await?);
     }
     let mut members = vec![];
     for _ in SERVER_SITES {
         let mut server = Server::postgres(Some(options.bin), &["max_prepared_transactions=100"]).await?;
         members.extend(server.process.take().map(|process| (server.url("postgres"), process)));
     }
-    row("three PostgreSQL servers", of_servers("postgres", members, kills).await?);
+    row("three PostgreSQL servers", external_server_gaps("postgres", members, kills).await?);
 
     let mut nodes = nodes(options.memory).await?;
     let mut processes: Vec<Process> = nodes.iter_mut().filter_map(|node| node.process.take()).collect();
@@ -57,12 +57,16 @@ updates of one client, measured until another member is the leader."
 }
 
 /// Measures failover with external database servers as members, each given with its URL.
-async fn of_servers(engine: &str, members: Vec<(String, Process)>, kills: u32) -> Result<Vec<f64>, BenchError> {
+async fn external_server_gaps(
+    engine: &str,
+    members: Vec<(String, Process)>,
+    kills: u32,
+) -> Result<Vec<f64>, BenchError> {
     let (urls, mut processes): (Vec<String>, Vec<Process>) = members.into_iter().unzip();
     let atoll = Server::atoll().await?;
     for (name, url) in SERVER_SITES.iter().zip(urls) {
         let create = format!("CREATE SITE {name} ENGINE {engine} OPTIONS (url '{url}')");
-        until(async || ask(&atoll, &create).await).await?;
+        retry_until_ok(async || query_values(&atoll, &create).await).await?;
     }
     gaps(SERVER_SITES, &mut processes, [&atoll; 3], kills).await
 }
@@ -75,23 +79,23 @@ async fn gaps(
     survivors: [&Server; 3],
     kills: u32,
 ) -> Result<Vec<f64>, BenchError> {
-    let well = "SELECT count(*) FROM atoll.group_members WHERE role IN ('leader', 'follower') AND lag = 0";
+    let count_healthy = "SELECT count(*) FROM atoll.group_members WHERE role IN ('leader', 'follower') AND lag = 0";
     create_group(survivors[0], "kept", &sites.join(", "), "").await?;
     let mut gaps = vec![];
     for kill in 1..=kills {
-        term::say(format_args!("quorum, failover: kill {kill} of {kills}"));
+        term::eprint_line(format_args!("quorum, failover: kill {kill} of {kills}"));
         for survivor in survivors {
-            until(async || {
+            retry_until_ok(async || {
                 // Retry the restart, because PostgreSQL does not start while child processes of its previous run exist.
-                processes.iter_mut().try_for_each(Process::revive)?;
-                counts(survivor, well, sites.len()).await
+                processes.iter_mut().try_for_each(Process::restart_if_exited)?;
+                check_count(survivor, count_healthy, sites.len()).await
             })
             .await?;
         }
         // Randomize the time of the kill relative to the heartbeats.
         tokio::time::sleep(Duration::from_millis(rand::random_range(300..800))).await;
-        let leader = ask(survivors[0], LEADER).await?.concat();
-        let at = sites.iter().position(|site| *site == leader).ok_or_else(|| wrong("the group has no leader"))?;
+        let leader = query_values(survivors[0], LEADER).await?.concat();
+        let at = sites.iter().position(|site| *site == leader).ok_or_else(|| unexpected("the group has no leader"))?;
         gaps.push(gap(survivors[at], &leader, &mut processes[at]).await?.as_secs_f64() * 1e3);
     }
     Ok(gaps)
@@ -105,8 +109,10 @@ async fn gap(atoll: &Server, leader: &str, process: &mut Process) -> Result<Dura
     let (mut written, mut longest, mut is_replaced) = (killed, Duration::ZERO, false);
     loop {
         match client.query(WRITE).await {
-            Err(error) if killed.elapsed() > PATIENCE => return Err(error.into()),
-            Ok(_) if killed.elapsed() > PATIENCE => return Err(wrong(format!("{leader} is still the leader"))),
+            Err(error) if killed.elapsed() > WAIT_TIMEOUT => return Err(error.into()),
+            Ok(_) if killed.elapsed() > WAIT_TIMEOUT => {
+                return Err(unexpected(format!("{leader} is still the leader")));
+            }
             Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
             Ok(_) => {
                 longest = longest.max(std::mem::replace(&mut written, Instant::now()).elapsed());

@@ -11,14 +11,14 @@ use futures::future::try_join_all;
 use tokio_postgres::{NoTls, Statement};
 
 use super::etcd::{self, Etcd};
-use super::{NODE_SITES, ROWS, ask, create_group, create_table, nodes};
+use super::{NODE_SITES, ROWS, create_group, create_table, nodes, query_values};
 use crate::pgbench::Options;
 use crate::report::{Table, median, ratio};
 use crate::servers::{Server, processor_seconds};
-use crate::{BenchError, wrong};
+use crate::{BenchError, unexpected};
 
 /// Number of clients in the throughput measurement.
-const MANY: usize = 64;
+const THROUGHPUT_CLIENTS: usize = 64;
 
 /// The system under test.
 #[derive(Clone, Copy)]
@@ -39,10 +39,11 @@ impl Writer {
         match store {
             Store::Etcd(port) => etcd::Client::connect(port).await.map(Writer::Etcd),
             Store::Table(server, table) => {
-                let (client, connection) = tokio_postgres::connect(&server.url("atoll"), NoTls).await.map_err(wrong)?;
+                let (client, connection) =
+                    tokio_postgres::connect(&server.url("atoll"), NoTls).await.map_err(unexpected)?;
                 tokio::spawn(connection);
                 let update = client.prepare(&format!("UPDATE {table} SET value = $2 WHERE id = $1")).await;
-                Ok(Writer::Sql(client, update.map_err(wrong)?))
+                Ok(Writer::Sql(client, update.map_err(unexpected)?))
             }
         }
     }
@@ -52,14 +53,14 @@ impl Writer {
             Writer::Etcd(client) => client.put(&key.to_be_bytes(), value.as_bytes()).await,
             Writer::Sql(client, update) => match client.execute(&*update, &[&key, &value]).await {
                 Ok(1) => Ok(()),
-                other => Err(wrong(format!("expected the update to affect one row: {other:?}"))),
+                other => Err(unexpected(format!("expected the update to affect one row: {other:?}"))),
             },
         }
     }
 }
 
 /// The results of one round.
-pub struct Figures {
+pub struct RoundResult {
     /// The median write latency.
     pub latency_ms: f64,
     per_second: f64,
@@ -68,13 +69,13 @@ pub struct Figures {
 }
 
 /// Writes with `clients` clients for `span`.
-pub async fn once(store: Store<'_>, clients: usize, span: Duration) -> Result<Figures, BenchError> {
+pub async fn measure_round(store: Store<'_>, clients: usize, span: Duration) -> Result<RoundResult, BenchError> {
     let writers = try_join_all((0..clients).map(|_| Writer::connect(store))).await?;
     let used = || processor_seconds(Some(std::process::id()));
-    let (began, used_before) = (Instant::now(), used());
+    let (started, used_before) = (Instant::now(), used());
     let write = |(mut writer, first): (Writer, i32)| async move {
         let mut latencies = vec![];
-        for key in (first..ROWS).step_by(clients).cycle().take_while(|_| began.elapsed() < span) {
+        for key in (first..ROWS).step_by(clients).cycle().take_while(|_| started.elapsed() < span) {
             let (value, sent) = (format!("{:064x}", rand::random::<u64>()), Instant::now());
             writer.write(key, &value).await?;
             latencies.push(sent.elapsed().as_secs_f64() * 1e3);
@@ -83,8 +84,8 @@ pub async fn once(store: Store<'_>, clients: usize, span: Duration) -> Result<Fi
     };
     let latencies = try_join_all(writers.into_iter().zip(0..).map(write)).await?.concat();
     let count = latencies.len() as f64;
-    let (per_second, client_us) = (count / began.elapsed().as_secs_f64(), (used() - used_before) * 1e6 / count);
-    Ok(Figures { latency_ms: median(&latencies), per_second, client_us })
+    let (per_second, client_us) = (count / started.elapsed().as_secs_f64(), (used() - used_before) * 1e6 / count);
+    Ok(RoundResult { latency_ms: median(&latencies), per_second, client_us })
 }
 
 /// Runs the write benchmark.
@@ -92,8 +93,8 @@ pub async fn run(options: &Options<'_>, etcd: &Path) -> Result<Table, BenchError
     let (etcd, nodes, sites) = (Etcd::start(etcd)?, nodes(options.memory).await?, NODE_SITES.join(", "));
     create_group(&nodes[0], "grouped", &sites, "").await?;
     create_table(&nodes[0], "copied", &format!("WITH (sites = '{sites}', replication = 'all')")).await?;
-    let coordinator = ask(&nodes[0], "SELECT node FROM atoll.nodes WHERE is_coordinator").await?.concat();
-    let leader = &nodes[coordinator.parse::<usize>().map_err(wrong)? - 1];
+    let coordinator = query_values(&nodes[0], "SELECT node FROM atoll.nodes WHERE is_coordinator").await?.concat();
+    let leader = &nodes[coordinator.parse::<usize>().map_err(unexpected)? - 1];
     let mut stores = vec![
         ("replication = 'quorum'".to_owned(), Store::Table(leader, "grouped")),
         ("replication = 'all'".to_owned(), Store::Table(leader, "copied")),
@@ -105,8 +106,9 @@ pub async fn run(options: &Options<'_>, etcd: &Path) -> Result<Table, BenchError
     let mut measured: Vec<Vec<[f64; 3]>> = vec![vec![]; stores.len()];
     for round in 1..=options.rounds {
         for ((name, store), measured) in stores.iter().zip(&mut measured) {
-            term::say(format_args!("quorum, writes: round {round} of {}, {name}", options.rounds));
-            let (one, many) = (once(*store, 1, span).await?, once(*store, MANY, span).await?);
+            term::eprint_line(format_args!("quorum, writes: round {round} of {}, {name}", options.rounds));
+            let (one, many) =
+                (measure_round(*store, 1, span).await?, measure_round(*store, THROUGHPUT_CLIENTS, span).await?);
             measured.push([one.latency_ms, many.per_second, many.client_us]);
         }
     }
@@ -134,7 +136,7 @@ pub async fn run(options: &Options<'_>, etcd: &Path) -> Result<Table, BenchError
     }
     table.note(format!(
         "Median of {} alternating rounds of {span:.1?}. Each write stores 64 bytes under one of {} keys, with \
-a prepared UPDATE or a gRPC Put. Throughput uses {MANY} clients, each with a connection to the leader. \
+a prepared UPDATE or a gRPC Put. Throughput uses {THROUGHPUT_CLIENTS} clients, each with a connection to the leader. \
 The clients share the CPUs with the three servers, and the last column shows their usage.",
         options.rounds,
         term::thousands(ROWS as u64),

@@ -52,9 +52,10 @@ impl Target {
     /// Parses a libpq connection string, either a URL or `key=value` pairs. Omitted parts default to
     /// `postgres://atoll@127.0.0.1:5433/atoll`. The password may also come from `PGPASSWORD`.
     pub fn parse(url: &str) -> Result<Self, ClientError> {
-        let refuse = |reason: String| ClientError::Url { url: hide_password(url), reason };
-        let (tls, rest) = tls::Options::take(url).map_err(refuse)?;
-        let mut config: tokio_postgres::Config = rest.parse().map_err(|e: tokio_postgres::Error| refuse(cause(&e)))?;
+        let to_error = |reason: String| ClientError::Url { url: hide_password(url), reason };
+        let (tls, rest) = tls::Options::take(url).map_err(to_error)?;
+        let mut config: tokio_postgres::Config =
+            rest.parse().map_err(|e: tokio_postgres::Error| to_error(cause(&e)))?;
         if config.get_user().is_none() {
             config.user("atoll");
         }
@@ -68,7 +69,7 @@ impl Target {
             None => Address::Tcp("127.0.0.1".into(), port),
         };
         if config.get_hosts().len() > 1 {
-            return Err(refuse("multiple hosts are not supported".into()));
+            return Err(to_error("multiple hosts are not supported".into()));
         }
         let password = config
             .get_password()
@@ -103,7 +104,7 @@ impl Target {
     }
 
     async fn open(&self) -> Result<Box<dyn Stream>, ClientError> {
-        let refuse = |reason: String| ClientError::Connect { address: self.address.to_string(), reason };
+        let to_error = |reason: String| ClientError::Connect { address: self.address.to_string(), reason };
         let opening = async {
             Ok::<Box<dyn Stream>, io::Error>(match &self.address {
                 Address::Tcp(host, port) => {
@@ -116,8 +117,8 @@ impl Target {
         };
         let timeout = self.config.get_connect_timeout().copied().unwrap_or(CONNECT_TIMEOUT);
         match tokio::time::timeout(timeout, opening).await {
-            Ok(opened) => opened.map_err(|e| refuse(e.to_string())),
-            Err(_) => Err(refuse(format!("timed out after {} s", timeout.as_secs()))),
+            Ok(opened) => opened.map_err(|e| to_error(e.to_string())),
+            Err(_) => Err(to_error(format!("timed out after {} s", timeout.as_secs()))),
         }
     }
 
@@ -173,7 +174,7 @@ impl Target {
                     client.parameters.insert(body.name()?.to_owned(), body.value()?.to_owned());
                 }
                 Message::ErrorResponse(body) => {
-                    return Err(self.refused(ServerError::read(body.fields())?));
+                    return Err(self.connect_error(ServerError::read(body.fields())?));
                 }
                 Message::ReadyForQuery(_) => return Ok(client),
                 _ => {}
@@ -181,12 +182,12 @@ impl Target {
         }
     }
 
-    fn refused(&self, error: ServerError) -> ClientError {
+    fn connect_error(&self, error: ServerError) -> ClientError {
         ClientError::Connect { address: self.address.to_string(), reason: error.to_string() }
     }
 
     async fn authenticate(&self, client: &mut Client) -> Result<(), ClientError> {
-        let need = || {
+        let require_password = || {
             self.password.as_deref().ok_or_else(|| ClientError::Connect {
                 address: self.address.to_string(),
                 reason: format!(
@@ -196,15 +197,15 @@ impl Target {
             })
         };
         let mut scram: Option<sasl::ScramSha256> = None;
-        let no_dialogue = || ClientError::Unexpected("SASL message received before the exchange started");
+        let no_exchange = || ClientError::Unexpected("SASL message received before the exchange started");
         loop {
             match client.message().await? {
                 Message::AuthenticationOk => return Ok(()),
                 Message::AuthenticationCleartextPassword => {
-                    frontend::password_message(need()?, &mut client.output)?;
+                    frontend::password_message(require_password()?, &mut client.output)?;
                 }
                 Message::AuthenticationMd5Password(body) => {
-                    let hash = md5_hash(self.user().as_bytes(), need()?, body.salt());
+                    let hash = md5_hash(self.user().as_bytes(), require_password()?, body.salt());
                     frontend::password_message(hash.as_bytes(), &mut client.output)?;
                 }
                 Message::AuthenticationSasl(body) => {
@@ -213,20 +214,20 @@ impl Target {
                             "none of the server's SASL authentication mechanisms are supported",
                         ));
                     }
-                    let dialogue = sasl::ScramSha256::new(need()?, sasl::ChannelBinding::unsupported());
-                    frontend::sasl_initial_response(sasl::SCRAM_SHA_256, dialogue.message(), &mut client.output)?;
-                    scram = Some(dialogue);
+                    let exchange = sasl::ScramSha256::new(require_password()?, sasl::ChannelBinding::unsupported());
+                    frontend::sasl_initial_response(sasl::SCRAM_SHA_256, exchange.message(), &mut client.output)?;
+                    scram = Some(exchange);
                 }
                 Message::AuthenticationSaslContinue(body) => {
-                    let dialogue = scram.as_mut().ok_or_else(no_dialogue)?;
-                    dialogue.update(body.data())?;
-                    frontend::sasl_response(dialogue.message(), &mut client.output)?;
+                    let exchange = scram.as_mut().ok_or_else(no_exchange)?;
+                    exchange.update(body.data())?;
+                    frontend::sasl_response(exchange.message(), &mut client.output)?;
                 }
                 Message::AuthenticationSaslFinal(body) => {
-                    scram.as_mut().ok_or_else(no_dialogue)?.finish(body.data())?;
+                    scram.as_mut().ok_or_else(no_exchange)?.finish(body.data())?;
                 }
                 Message::ErrorResponse(body) => {
-                    return Err(self.refused(ServerError::read(body.fields())?));
+                    return Err(self.connect_error(ServerError::read(body.fields())?));
                 }
                 Message::NoticeResponse(_) => {}
                 _ => {
@@ -280,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_url_leaves_out_is_atoll_on_this_machine() {
+    fn omitted_url_parts_default_to_local_server() {
         let target = Target::parse("postgres://").expect("an empty URL");
         assert_eq!((target.user(), target.database(), target.address().as_str()), ("atoll", "atoll", "127.0.0.1:5433"));
         let target = Target::parse("postgres://ada@[::1]:77/news").expect("a full URL");
@@ -290,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_url_does_not_show_its_password() {
+    fn invalid_url_error_hides_password() {
         let error = Target::parse("postgres://ada:secret@h/db?nonsense=1").expect_err("an unknown option").to_string();
         assert!(!error.contains("secret"), "{error}");
     }

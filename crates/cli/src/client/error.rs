@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_point_at_their_place() {
+    fn renders_error_with_caret() {
         let error = ServerError {
             severity: "ERROR".into(),
             code: "42703".into(),

@@ -211,7 +211,7 @@ impl Client {
     /// Runs statements and returns the last result.
     pub async fn query(&mut self, sql: &str) -> Result<QueryResult, ClientError> {
         self.send(sql).await?;
-        self.gather().await
+        self.collect_result().await
     }
 
     /// Starts `COPY ... FROM STDIN`. The connection remains usable if the server rejects it.
@@ -252,7 +252,7 @@ impl Client {
     /// Ends a COPY and returns the number of rows added.
     pub async fn copy_end(&mut self) -> Result<u64, ClientError> {
         self.copy_finish().await?;
-        Ok(self.gather().await?.affected())
+        Ok(self.collect_result().await?.affected())
     }
 
     /// Aborts a COPY.
@@ -268,7 +268,7 @@ impl Client {
         let _ = self.flush().await;
     }
 
-    async fn gather(&mut self) -> Result<QueryResult, ClientError> {
+    async fn collect_result(&mut self) -> Result<QueryResult, ClientError> {
         let (mut result, mut failed) = (QueryResult::default(), None);
         loop {
             match self.next().await? {
@@ -405,7 +405,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_decode_and_refuse_what_is_cut_off() {
+    fn decodes_rows_and_rejects_truncated_ones() {
         let row = Row::decode(Bytes::from_static(b"\0\0\0\x02ab\xff\xff\xff\xff\0\0\0\0")).expect("valid row");
         assert_eq!(row.len(), 3);
         assert_eq!(row.get(0).as_deref(), Some("ab"));
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn identifiers_and_literals_are_quoted_where_they_must_be() {
+    fn quotes_identifiers_and_literals_when_needed() {
         assert_eq!(quote_ident("users_bj"), "users_bj");
         assert_eq!(quote_ident("User"), "\"User\"");
         assert_eq!(quote_ident("order"), "\"order\"");

@@ -10,7 +10,7 @@ mod schema;
 mod shorten;
 mod write;
 
-use crate::compare::{Kind, same_rows, written_row};
+use crate::compare::{Kind, format_row, same_rows};
 use crate::rng::Rng;
 use crate::server::Server;
 use crate::wire::{Client, Error, Reply};
@@ -30,22 +30,22 @@ pub struct Statement {
     /// True if the row order is deterministic.
     pub ordered: bool,
     /// True if the statement runs in its own transaction, which is rolled back.
-    pub undone: bool,
+    pub rolled_back: bool,
 }
 
 impl Statement {
     fn plain(sql: impl Into<String>) -> Self {
-        Statement { sql: sql.into(), atoll: None, parameters: None, ordered: false, undone: false }
+        Statement { sql: sql.into(), atoll: None, parameters: None, ordered: false, rolled_back: false }
     }
 
     fn run(&self, client: &mut Client, dialect: Dialect) -> Result<Reply, Error> {
-        if !self.undone {
+        if !self.rolled_back {
             return self.send(client, dialect);
         }
         client.query("BEGIN")?;
-        let answer = self.send(client, dialect);
+        let result = self.send(client, dialect);
         client.query("ROLLBACK")?;
-        answer
+        result
     }
 
     fn send(&self, client: &mut Client, dialect: Dialect) -> Result<Reply, Error> {
@@ -66,7 +66,7 @@ impl fmt::Display for Statement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.atoll {
             Some(statements) => write!(f, "{};", statements.join(";\n"))?,
-            None if self.undone => write!(f, "BEGIN; {}; ROLLBACK;", self.sql)?,
+            None if self.rolled_back => write!(f, "BEGIN; {}; ROLLBACK;", self.sql)?,
             None => write!(f, "{};", self.sql)?,
         }
         match &self.parameters {
@@ -94,30 +94,30 @@ pub struct Program {
     /// All statements, including those that create and fill the tables.
     pub statements: Vec<Statement>,
     /// True if query results stay deterministic when parts of the queries are removed.
-    divisible: bool,
+    is_reducible: bool,
 }
 
 impl Program {
     /// Generates a program that tests name resolution.
-    pub fn of_names(seed: u64) -> Self {
+    pub fn name_resolution(seed: u64) -> Self {
         names::program(seed)
     }
 
     /// Generates a general program that repeats each query, both immediately and after later statements.
-    pub fn of_repetitions(seed: u64) -> Self {
+    pub fn with_repeated_queries(seed: u64) -> Self {
         let program = Self::new(seed);
-        let (mut statements, mut asked) = (vec![], VecDeque::new());
+        let (mut statements, mut recent_queries) = (vec![], VecDeque::new());
         for statement in program.statements {
             if statement.sql.starts_with("SELECT") {
                 statements.push(statement.clone());
-                if asked.len() == 4 {
-                    asked.pop_front();
+                if recent_queries.len() == 4 {
+                    recent_queries.pop_front();
                 }
-                asked.push_back(statement.clone());
+                recent_queries.push_back(statement.clone());
                 statements.push(statement);
             } else {
                 statements.push(statement);
-                statements.extend(asked.iter().cloned());
+                statements.extend(recent_queries.iter().cloned());
             }
         }
         Program { statements, ..program }
@@ -130,7 +130,7 @@ impl Program {
         let mut statements = schema.create(&mut rng);
         for table in 0..schema.tables.len() {
             // Insert rows one at a time where they can be rejected, because one bad row fails the whole statement.
-            let (times, rows) = if schema.tables[table].anchored { (20, 1) } else { (rng.between(1, 3), 12) };
+            let (times, rows) = if schema.tables[table].needs_parent { (20, 1) } else { (rng.between(1, 3), 12) };
             for _ in 0..times {
                 statements.push(write::insert(&mut rng, &schema, table, rows));
             }
@@ -148,7 +148,7 @@ impl Program {
         }
         // The final table contents must match too.
         statements.extend(schema.tables.iter().map(|t| Statement::plain(format!("SELECT * FROM {}", t.name))));
-        Program { statements, divisible: false }
+        Program { statements, is_reducible: false }
     }
 }
 
@@ -236,7 +236,7 @@ impl Pair<'_> {
                 println!("{statement}\n-- {}", expected.as_ref().map_or_else(ToString::to_string, |r| r.tag.clone()));
             }
             // The planner rejects some unsupported queries with errors that suggest that the query is invalid.
-            if program.divisible && expected.is_ok() && found.as_ref().is_err_and(is_refusal) {
+            if program.is_reducible && expected.is_ok() && found.as_ref().is_err_and(is_rejection) {
                 tally.unsupported += 1;
                 continue;
             }
@@ -272,19 +272,19 @@ impl Pair<'_> {
             }
             chunk /= 2;
         }
-        if best.divisible { shorten::last_statement(self, best, difference) } else { (best, difference) }
+        if best.is_reducible { shorten::last_statement(self, best, difference) } else { (best, difference) }
     }
 }
 
-fn is_refusal(error: &Error) -> bool {
+fn is_rejection(error: &Error) -> bool {
     matches!(error, Error::Sql { sqlstate, .. } if sqlstate.starts_with("42") || sqlstate == "XX000")
 }
 
 fn difference(expected: &Result<Reply, Error>, found: &Result<Reply, Error>, ordered: bool) -> Option<String> {
-    let text = |answer: &Result<Reply, Error>| match answer {
+    let text = |result: &Result<Reply, Error>| match result {
         Err(e) => format!("  {e}"),
         Ok(reply) => {
-            let mut rows: Vec<String> = reply.rows.iter().map(written_row).collect();
+            let mut rows: Vec<String> = reply.rows.iter().map(format_row).collect();
             if !ordered {
                 rows.sort();
             }
@@ -303,7 +303,7 @@ fn difference(expected: &Result<Reply, Error>, found: &Result<Reply, Error>, ord
             let kinds: Vec<Kind> = (a.columns.iter().flatten())
                 .map(|c| if Kind::of(c.type_oid) == Kind::Text { Kind::Text } else { Kind::Real })
                 .collect();
-            let rows = |r: &Reply| r.rows.iter().map(written_row).collect::<Vec<_>>();
+            let rows = |r: &Reply| r.rows.iter().map(format_row).collect::<Vec<_>>();
             a.tag == b.tag && columns(a) == columns(b) && same_rows(&kinds, &rows(a), &rows(b), ordered)
         }
         _ => false,

@@ -56,7 +56,7 @@ pub struct Table {
     fragmentation: Fragmentation,
     replicated: bool,
     /// True if rows are placed by looking up their parent row, which a foreign key then requires to exist.
-    pub anchored: bool,
+    pub needs_parent: bool,
     indexes: Vec<(bool, usize)>,
 }
 
@@ -87,29 +87,29 @@ impl Schema {
         let mut tables: Vec<Table> = (0..count).map(|n| Table::random(rng, n)).collect();
         // If the first table is fragmented by neither `id` nor `ref`, rows of co-located tables can be placed only by
         // looking up their parents.
-        let by_value = tables[0].lies_by_reference();
+        let by_value = tables[0].is_placed_by_reference();
         for table in tables.iter_mut().filter(|t| matches!(t.fragmentation, Fragmentation::Colocated)) {
-            table.anchored = !by_value;
-            table.columns[1].not_null |= table.anchored;
+            table.needs_parent = !by_value;
+            table.columns[1].not_null |= table.needs_parent;
         }
         Schema { tables }
     }
 
     /// Generates tables of integer columns that share their column names.
-    pub fn of_namesakes(rng: &mut Rng) -> Self {
+    pub fn with_shared_column_names(rng: &mut Rng) -> Self {
         let mut tables: Vec<Table> = (0..super::TABLES.len() as i64)
             .map(|n| {
                 let key = rng.below(2);
                 let mut names = vec!["id", "ref"];
                 names.extend(["x", "y", "z"].into_iter().filter(|_| rng.chance(50)));
                 let column = |(at, name): (usize, &str)| Column { name: name.into(), ty: Ty::Int, not_null: at < key };
-                Table::placed(rng, n, key, names.into_iter().enumerate().map(column).collect())
+                Table::with_random_placement(rng, n, key, names.into_iter().enumerate().map(column).collect())
             })
             .collect();
         // Co-location requires that the first table's placement follows from the referencing value.
-        let leads = tables[0].key == 1 && tables[0].lies_by_reference();
+        let can_co_locate = tables[0].key == 1 && tables[0].is_placed_by_reference();
         for table in &mut tables {
-            if matches!(table.fragmentation, Fragmentation::Colocated) && !leads {
+            if matches!(table.fragmentation, Fragmentation::Colocated) && !can_co_locate {
                 table.fragmentation = Fragmentation::None;
             }
             // Unique violations are irrelevant to name resolution.
@@ -143,7 +143,7 @@ impl Table {
 
     /// Returns true if a row's fragment follows from its key, or from the column by whose name other tables reference
     /// it.
-    fn lies_by_reference(&self) -> bool {
+    fn is_placed_by_reference(&self) -> bool {
         match self.fragmentation {
             Fragmentation::List { column } | Fragmentation::Range { column } => column < 2,
             _ => true,
@@ -164,11 +164,11 @@ impl Table {
             let ty = *rng.pick(&Ty::ALL);
             columns.push(Column { name: format!("c{c}"), ty, not_null: rng.chance(20) });
         }
-        Table::placed(rng, n, key, columns)
+        Table::with_random_placement(rng, n, key, columns)
     }
 
     /// Generates the fragmentation and indexes for a table with the given columns.
-    fn placed(rng: &mut Rng, n: i64, key: usize, columns: Vec<Column>) -> Self {
+    fn with_random_placement(rng: &mut Rng, n: i64, key: usize, columns: Vec<Column>) -> Self {
         let splittable: Vec<usize> = (0..columns.len())
             .filter(|c| matches!(columns[*c].ty, Ty::Int | Ty::Big | Ty::Text | Ty::Date | Ty::Bool))
             .collect();
@@ -188,7 +188,7 @@ impl Table {
                 indexes.push((rng.chance(15), c));
             }
         }
-        Table { name: format!("t{n}"), columns, key, fragmentation, replicated, anchored: false, indexes }
+        Table { name: format!("t{n}"), columns, key, fragmentation, replicated, needs_parent: false, indexes }
     }
 
     /// Returns the CREATE statement for PostgreSQL, and the statements for Atoll.
@@ -201,7 +201,7 @@ impl Table {
             items.push(format!("PRIMARY KEY ({})", key.join(", ")));
         }
         let (name, plain) = (&self.name, format!("CREATE TABLE {} ({})", self.name, items.join(", ")));
-        let original = if self.anchored {
+        let original = if self.needs_parent {
             format!("CREATE TABLE {name} ({}, FOREIGN KEY (ref) REFERENCES t0 (id))", items.join(", "))
         } else {
             plain.clone()

@@ -6,12 +6,12 @@ use super::{Dialect, Difference, Pair, Program, Statement, difference};
 use crate::wire::{Client, Error, Reply};
 
 /// Maximum number of candidates to try.
-const ATTEMPTS: usize = 4000;
+const MAX_ATTEMPTS: usize = 4000;
 
 /// Minimizes the last statement of a program, unless it makes lasting changes.
 pub fn last_statement(pair: &Pair<'_>, mut program: Program, found: Difference) -> (Program, Difference) {
-    let passes = |s: &mut Statement| s.undone || s.sql.contains("SELECT");
-    let Some(last) = program.statements.pop_if(passes) else { return (program, found) };
+    let is_repeatable = |s: &mut Statement| s.rolled_back || s.sql.contains("SELECT");
+    let Some(last) = program.statements.pop_if(is_repeatable) else { return (program, found) };
     let shorter = pair.run(&program).ok().and_then(|_| shorten(pair, &last));
     let (last, text) = shorter.unwrap_or((last, found.text));
     program.statements.push(last);
@@ -21,15 +21,15 @@ pub fn last_statement(pair: &Pair<'_>, mut program: Program, found: Difference) 
 fn shorten(pair: &Pair<'_>, statement: &Statement) -> Option<(Statement, String)> {
     let mut clients = (pair.original.connect().ok()?, pair.tested.connect().ok()?);
     let mut attempts = 0;
-    let mut ask = |words: &[String]| {
+    let mut try_candidate = |words: &[String]| {
         attempts += 1;
         // A reduced query may no longer have a deterministic order.
         let shorter = Statement { sql: text(words), ordered: false, ..statement.clone() };
-        let (kind, answers) = differ(&mut clients, pair.dialect, &shorter).filter(|_| attempts < ATTEMPTS)?;
-        Some((kind, shorter, answers))
+        let (kind, results) = differ(&mut clients, pair.dialect, &shorter).filter(|_| attempts < MAX_ATTEMPTS)?;
+        Some((kind, shorter, results))
     };
     let mut words = words(&statement.sql);
-    let (kind, mut best, mut answers) = ask(&words)?;
+    let (kind, mut best, mut results) = try_candidate(&words)?;
     loop {
         let before = words.len();
         for length in (1..=before).rev() {
@@ -41,27 +41,27 @@ fn shorten(pair: &Pair<'_>, statement: &Statement) -> Option<(Statement, String)
                 let shorter =
                     [&[][..], inside].into_iter().filter(|rest| balanced(part) && balanced(rest)).find_map(|rest| {
                         let words = [&words[..from], rest, &words[from + length..]].concat();
-                        ask(&words)
+                        try_candidate(&words)
                             .filter(|(k, ..)| *k == kind)
-                            .map(|(_, statement, answers)| (words, statement, answers))
+                            .map(|(_, statement, results)| (words, statement, results))
                     });
                 match shorter {
-                    Some(shorter) => (words, best, answers) = shorter,
+                    Some(shorter) => (words, best, results) = shorter,
                     None => from += 1,
                 }
             }
         }
         if words.len() == before {
-            return Some((best, answers));
+            return Some((best, results));
         }
     }
 }
 
 /// The errors from both servers, if any. A candidate must fail in the same way as the original.
-type Kind = [Option<String>; 2];
+type ErrorSignature = [Option<String>; 2];
 
-fn refusal(answer: &Result<Reply, Error>) -> Option<String> {
-    match answer {
+fn error_signature(result: &Result<Reply, Error>) -> Option<String> {
+    match result {
         Ok(_) => None,
         Err(Error::Io(e)) => Some(e.to_string()),
         Err(Error::Sql { sqlstate, message }) => {
@@ -74,7 +74,7 @@ fn differ(
     (original, tested): &mut (Client, Client),
     dialect: Dialect,
     statement: &Statement,
-) -> Option<(Kind, String)> {
+) -> Option<(ErrorSignature, String)> {
     let count = |word| statement.sql.matches(word).count();
     // Skip queries without columns or tables, which are valid but unrealistic.
     if count("SELECT FROM") > 0 || count("FROM") < count("SELECT") {
@@ -91,7 +91,7 @@ fn differ(
         return None;
     }
     let text = difference(&expected, &found, statement.ordered)?;
-    Some(([refusal(&expected), refusal(&found)], text))
+    Some(([error_signature(&expected), error_signature(&found)], text))
 }
 
 fn balanced(words: &[String]) -> bool {

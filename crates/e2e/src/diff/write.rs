@@ -40,8 +40,8 @@ pub fn insert(rng: &mut Rng, schema: &Schema, table: usize, rows: i64) -> Statem
             .map(|(n, column)| if n == 0 { id.to_string() } else { value(rng, column) })
             .collect();
         tuples.push(format!("({})", values.join(", ")));
-        let least = i64::from(!rng.chance(3));
-        id += rng.between(least, 4);
+        let min_step = i64::from(!rng.chance(3));
+        id += rng.between(min_step, 4);
     }
     let conflict = match rng.below(4) {
         0 if table.key == 0 => "",
@@ -115,9 +115,9 @@ pub fn write(rng: &mut Rng, schema: &Schema) -> Statement {
         9 => {
             // Use the extended protocol.
             let sql = match rng.below(3) {
-                0 => format!("UPDATE {name} SET {} = $2 WHERE id = $1", last(table)),
-                1 => format!("DELETE FROM {name} WHERE id = $1 AND {} = $2", last(table)),
-                _ => format!("SELECT * FROM {name} WHERE id = $1 OR {} = $2", last(table)),
+                0 => format!("UPDATE {name} SET {} = $2 WHERE id = $1", last_column_name(table)),
+                1 => format!("DELETE FROM {name} WHERE id = $1 AND {} = $2", last_column_name(table)),
+                _ => format!("SELECT * FROM {name} WHERE id = $1 OR {} = $2", last_column_name(table)),
             };
             let ty = table.columns[table.columns.len() - 1].ty;
             let text = literal(rng, ty).trim_matches('\'').replace("''", "'");
@@ -132,7 +132,7 @@ pub fn write(rng: &mut Rng, schema: &Schema) -> Statement {
     }
 }
 
-fn last(table: &super::schema::Table) -> &str {
+fn last_column_name(table: &super::schema::Table) -> &str {
     table.columns.last().map_or("id", |c| c.name.as_str())
 }
 

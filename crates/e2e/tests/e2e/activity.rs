@@ -1,42 +1,42 @@
 //! Tests for observing and cancelling other connections' statements, and for statement statistics.
 
-use atoll_e2e::asking::{connect, rows, run};
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
+use atoll_e2e::sql_helpers::{connect, rows, run};
 use std::time::{Duration, Instant};
 
 /// Checks that one connection can find another's statement in `pg_stat_activity` and cancel it.
-fn is_ended_from_outside(server: &dyn Server) {
+fn assert_cancels_other_backend(server: &dyn Server) {
     let mut client = server.connect().expect("should connect");
-    let asleep = std::thread::scope(|scope| {
-        let asleep = scope.spawn(|| {
+    let sleeper = std::thread::scope(|scope| {
+        let sleeper = scope.spawn(|| {
             let mut other = server.connect().expect("should connect");
             let ended = other.query("SELECT 'far away', pg_sleep(600)").map(|_| ());
             // The connection remains usable.
             (ended, other.query("SELECT 1").map(|reply| reply.rows.len()))
         });
-        let until = Instant::now() + Duration::from_secs(60);
-        let found = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity \
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let cancel_sql = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity \
                      WHERE state = 'active' AND query LIKE '%far away%' AND pid <> pg_backend_pid()";
-        while client.query(found).expect("query should succeed").rows.is_empty() {
-            assert!(Instant::now() < until, "statement did not appear in pg_stat_activity");
+        while client.query(cancel_sql).expect("query should succeed").rows.is_empty() {
+            assert!(Instant::now() < deadline, "statement did not appear in pg_stat_activity");
             std::thread::sleep(Duration::from_millis(20));
         }
-        asleep.join().expect("thread should not panic")
+        sleeper.join().expect("thread should not panic")
     });
-    let (ended, goes_on) = asleep;
+    let (ended, follow_up) = sleeper;
     assert_eq!(ended.expect_err("statement should be cancelled").sqlstate(), Some("57014"));
-    assert_eq!(goes_on.expect("connection should remain usable"), 1);
+    assert_eq!(follow_up.expect("connection should remain usable"), 1);
 }
 
 #[test]
 fn postgres() {
-    is_ended_from_outside(&PostgreSql::start());
+    assert_cancels_other_backend(&PostgreSql::start());
 }
 
 #[test]
 fn atoll() {
     let server = Atoll::start();
-    is_ended_from_outside(&server);
+    assert_cancels_other_backend(&server);
 
     // An unprivileged role cannot see the text of other users' statements.
     let mut client = server.connect().expect("should connect");
@@ -48,7 +48,7 @@ fn atoll() {
 }
 
 #[test]
-fn statements_are_counted_with_the_copies_that_they_use() {
+fn statistics_count_statements_and_replica_accesses() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(&mut client, "CREATE SITE other");

@@ -20,23 +20,24 @@ struct Application {
 
 impl Application {
     fn new() -> Result<Application, Box<dyn std::error::Error>> {
-        Application::of("social", &["8081", "8082", "8083", "5440"])
+        Application::from_example("social", &["8081", "8082", "8083", "5440"])
     }
 
     /// Copies `example` and replaces each of `ports` in its files with a free port. The first is the HTTP port.
-    fn of(example: &str, ports: &[&str]) -> Result<Application, Box<dyn std::error::Error>> {
+    fn from_example(example: &str, ports: &[&str]) -> Result<Application, Box<dyn std::error::Error>> {
         let directory = tempfile::Builder::new().prefix("atoll-application-").tempdir()?;
-        let own = ports.iter().map(|_| free_port()).collect::<Result<Vec<u16>, _>>()?;
+        let free_ports = ports.iter().map(|_| free_port()).collect::<Result<Vec<u16>, _>>()?;
         for file in fs::read_dir(repository().join("examples").join(example))? {
             let file = file?;
             // `fs::metadata` follows symbolic links.
             if fs::metadata(file.path())?.is_file() {
                 let text = fs::read_to_string(file.path())?;
-                let text = ports.iter().zip(&own).fold(text, |text, (from, to)| text.replace(from, &to.to_string()));
+                let text =
+                    ports.iter().zip(&free_ports).fold(text, |text, (from, to)| text.replace(from, &to.to_string()));
                 fs::write(directory.path().join(file.file_name()), text)?;
             }
         }
-        Ok(Application { directory, http: own[0] })
+        Ok(Application { directory, http: free_ports[0] })
     }
 
     fn path(&self) -> &Path {
@@ -48,22 +49,22 @@ impl Application {
         let mut command = atoll_command()?;
         command.args(arguments).current_dir(self.path()).env("XDG_STATE_HOME", self.path().join("state"));
         let output = command.output()?;
-        let said = [output.stdout, output.stderr].concat();
-        Ok((output.status.success(), String::from_utf8_lossy(&said).into_owned()))
+        let text = [output.stdout, output.stderr].concat();
+        Ok((output.status.success(), String::from_utf8_lossy(&text).into_owned()))
     }
 
     #[track_caller]
-    fn ok(&self, arguments: &[&str]) -> String {
+    fn run_ok(&self, arguments: &[&str]) -> String {
         match self.run(arguments) {
-            Ok((true, said)) => said,
+            Ok((true, text)) => text,
             other => panic!("atoll {arguments:?}: {other:?}\n{}", self.log()),
         }
     }
 
     #[track_caller]
-    fn refused(&self, arguments: &[&str]) -> String {
+    fn run_failing(&self, arguments: &[&str]) -> String {
         match self.run(arguments) {
-            Ok((false, said)) => said,
+            Ok((false, text)) => text,
             other => panic!("atoll {arguments:?}: {other:?}"),
         }
     }
@@ -73,7 +74,7 @@ impl Application {
     }
 
     /// Replaces `from` with `to` in one of the application's files.
-    fn change(&self, file: &str, from: &str, to: &str) -> TestResult {
+    fn replace_in_file(&self, file: &str, from: &str, to: &str) -> TestResult {
         let path = self.path().join(file);
         let text = fs::read_to_string(&path)?;
         assert!(text.contains(from), "{file} does not contain {from:?}");
@@ -82,7 +83,7 @@ impl Application {
     }
 
     /// Sends an HTTP request and returns the response's status and body. Each line of `headers` must end in CRLF.
-    fn ask(
+    fn request(
         &self,
         method: &str,
         path: &str,
@@ -97,15 +98,15 @@ impl Application {
 
     fn json(&self, method: &str, path: &str, body: &Value) -> Result<(u16, Value), Box<dyn std::error::Error>> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let (status, answer) = self.ask(method, path, "Content-Type: application/json\r\n", &body)?;
-        Ok((status, if answer.is_empty() { Value::Null } else { serde_json::from_str(&answer)? }))
+        let (status, response) = self.request(method, path, "Content-Type: application/json\r\n", &body)?;
+        Ok((status, if response.is_empty() { Value::Null } else { serde_json::from_str(&response)? }))
     }
 
     fn sql(&self, statement: &str) -> String {
         let config = fs::read_to_string(self.path().join(".atoll/server.toml")).unwrap_or_default();
         let address = config.lines().find_map(|line| line.strip_prefix("sql_addr = ")).unwrap_or_default();
         let url = format!("postgres://atoll@{}/atoll", address.trim_matches('"'));
-        self.ok(&["sql", "--tuples-only", "--format", "unaligned", "-c", statement, &url])
+        self.run_ok(&["sql", "--tuples-only", "--format", "unaligned", "-c", statement, &url])
     }
 }
 
@@ -117,28 +118,28 @@ impl Drop for Application {
 }
 
 #[test]
-fn an_application_is_started_changed_killed_and_removed() -> TestResult {
+fn application_can_be_started_changed_killed_and_removed() -> TestResult {
     let application = Application::new()?;
-    assert!(application.refused(&["down", "nowhere"]).contains("no application"));
-    let said = application.ok(&["up"]);
-    assert!(said.contains("is up") && said.contains(&application.http.to_string()), "{said}");
-    let said = application.ok(&["test"]);
-    assert!(said.contains("12 passed, 0 failed") && said.contains("query: the last posts"), "{said}");
-    let said = application.ok(&["test", "query"]);
-    assert!(said.contains("5 passed") && !said.contains("ingestion"), "{said}");
-    assert!(application.ok(&["up"]).contains("with no changes to apply"));
+    assert!(application.run_failing(&["down", "nowhere"]).contains("no application"));
+    let text = application.run_ok(&["up"]);
+    assert!(text.contains("is up") && text.contains(&application.http.to_string()), "{text}");
+    let text = application.run_ok(&["test"]);
+    assert!(text.contains("12 passed, 0 failed") && text.contains("query: the last posts"), "{text}");
+    let text = application.run_ok(&["test", "query"]);
+    assert!(text.contains("5 passed") && !text.contains("ingestion"), "{text}");
+    assert!(application.run_ok(&["up"]).contains("with no changes to apply"));
 
     // A changed endpoint is replaced, and an endpoint removed from its file is dropped.
-    application.change("api.sql", "coalesce(:limit, 20)", "1")?;
-    assert!(application.ok(&["up"]).contains("1 replaced"));
+    application.replace_in_file("api.sql", "coalesce(:limit, 20)", "1")?;
+    assert!(application.run_ok(&["up"]).contains("1 replaced"));
     let (_, posts) = application.json("GET", "/api/posts", &Value::Null)?;
     assert_eq!(posts.as_array().map(Vec::len), Some(1));
-    application.change(
+    application.replace_in_file(
         "api.sql",
         "CREATE ENDPOINT GET '/api/users/{user_id}/stats'",
         "-- CREATE\nCREATE ENDPOINT GET '/api/numbers/{user_id}'",
     )?;
-    application.ok(&["up"]);
+    application.run_ok(&["up"]);
     assert_eq!(application.json("GET", "/api/users/ann/stats", &Value::Null)?.0, 404);
     assert_eq!(application.json("GET", "/api/numbers/ann", &Value::Null)?.0, 200);
 
@@ -150,63 +151,71 @@ fn an_application_is_started_changed_killed_and_removed() -> TestResult {
     let schema = fs::read_to_string(application.path().join("schema.sql"))?;
     fs::write(application.path().join("api.sql"), &api[..last])?;
     fs::write(application.path().join("schema.sql"), format!("{schema}{}{grant}", &api[last..]))?;
-    assert!(application.ok(&["up"]).contains("with 1 new"));
+    assert!(application.run_ok(&["up"]).contains("with 1 new"));
     let ann = "Authorization: Basic YW5uOg==\r\n";
-    assert_eq!(application.ask("GET", "/api/numbers/ann", ann, "")?.0, 200);
+    assert_eq!(application.request("GET", "/api/numbers/ann", ann, "")?.0, 200);
     fs::write(application.path().join("schema.sql"), &schema)?;
-    assert!(application.ok(&["up"]).contains("1 dropped"));
+    assert!(application.run_ok(&["up"]).contains("1 dropped"));
     fs::write(application.path().join("schema.sql"), format!("{schema}{}{grant}", &api[last..]))?;
-    application.ok(&["up"]);
-    assert_eq!(application.ask("GET", "/api/numbers/ann", ann, "")?.0, 200);
+    application.run_ok(&["up"]);
+    assert_eq!(application.request("GET", "/api/numbers/ann", ann, "")?.0, 200);
     let renamed = format!("{schema}{}{grant}", &api[last..]).replace("user_id}", "user}").replace(":user_id", ":user");
     fs::write(application.path().join("schema.sql"), renamed)?;
-    application.ok(&["up"]);
-    assert_eq!(application.ask("GET", "/api/numbers/ann", ann, "")?.0, 200);
+    application.run_ok(&["up"]);
+    assert_eq!(application.request("GET", "/api/numbers/ann", ann, "")?.0, 200);
     fs::write(application.path().join("schema.sql"), &schema)?;
-    application.ok(&["up"]);
+    application.run_ok(&["up"]);
 
     // A changed table is not replaced, because that would delete its rows.
-    application.change("schema.sql", "content text NOT NULL,\n    created_at", "content text,\n    created_at")?;
-    let said = application.refused(&["up"]);
-    assert!(said.contains("schema.sql:12") && said.contains("table posts"), "{said}");
-    assert!(said.contains("ALTER TABLE posts ALTER COLUMN content DROP NOT NULL;"), "{said}");
-    application.change("schema.sql", "content text,\n    created_at", "content text NOT NULL,\n    created_at")?;
+    application.replace_in_file(
+        "schema.sql",
+        "content text NOT NULL,\n    created_at",
+        "content text,\n    created_at",
+    )?;
+    let text = application.run_failing(&["up"]);
+    assert!(text.contains("schema.sql:12") && text.contains("table posts"), "{text}");
+    assert!(text.contains("ALTER TABLE posts ALTER COLUMN content DROP NOT NULL;"), "{text}");
+    application.replace_in_file(
+        "schema.sql",
+        "content text,\n    created_at",
+        "content text NOT NULL,\n    created_at",
+    )?;
     fs::write(
         application.path().join("schema.sql"),
         fs::read_to_string(application.path().join("schema.sql"))?
             + "ALTER TABLE posts ADD COLUMN mood text;\nSELECT nonsense;\n",
     )?;
-    let said = application.refused(&["up"]);
-    assert!(said.contains("nonsense"), "{said}");
+    let text = application.run_failing(&["up"]);
+    assert!(text.contains("nonsense"), "{text}");
     assert_eq!(
         application.sql("SELECT count(*) FROM information_schema.columns WHERE column_name = 'mood'").trim(),
         "1"
     );
-    application.change("schema.sql", "SELECT nonsense;\n", "")?;
-    application.ok(&["up"]);
+    application.replace_in_file("schema.sql", "SELECT nonsense;\n", "")?;
+    application.run_ok(&["up"]);
 
     // A dropped topic is recreated together with its consumer.
     application.sql("DROP TOPIC events CASCADE");
-    application.ok(&["up"]);
+    application.run_ok(&["up"]);
     assert_eq!(application.sql("SELECT DISTINCT topic FROM atoll.consumers").trim(), "events");
 
     // Acknowledged writes survive killing the process.
     let before = application.sql("SELECT count(*) FROM posts");
     let process = fs::read_to_string(application.path().join(".atoll/process"))?;
     assert!(Command::new("kill").args(["-KILL", &process]).status()?.success());
-    application.ok(&["up"]);
+    application.run_ok(&["up"]);
     assert_eq!(application.sql("SELECT count(*) FROM posts"), before);
-    assert!(application.ok(&["logs", "ready"]).lines().count() >= 2);
-    assert!(application.ok(&["restart"]).contains("is up"));
-    application.ok(&["clean"]);
+    assert!(application.run_ok(&["logs", "ready"]).lines().count() >= 2);
+    assert!(application.run_ok(&["restart"]).contains("is up"));
+    application.run_ok(&["clean"]);
     assert!(!application.path().join(".atoll").exists());
     Ok(())
 }
 
 #[test]
-fn endpoints_answer_what_they_are_asked() -> TestResult {
+fn endpoints_handle_http_requests() -> TestResult {
     let application = Application::new()?;
-    application.ok(&["up"]);
+    application.run_ok(&["up"]);
     application.sql(
         "CREATE TABLE things (id int PRIMARY KEY, name text, facts jsonb, price numeric(30,20)); \
          CREATE ENDPOINT PUT '/things/{id}' RETURNS ROW AS \
@@ -221,9 +230,9 @@ fn endpoints_answer_what_they_are_asked() -> TestResult {
     let null = &Value::Null;
     // Numbers keep their full precision, and a JSON string stays a string in a `jsonb` column.
     let thing = r#"{"name": "it's \"one\"", "facts": "plain", "price": 0.12345678901234567890}"#;
-    let (status, answer) = application.ask("PUT", "/things/1", "Content-Type: application/json\r\n", thing)?;
+    let (status, response) = application.request("PUT", "/things/1", "Content-Type: application/json\r\n", thing)?;
     assert_eq!(
-        (status, answer.as_str()),
+        (status, response.as_str()),
         (200, r#"{"id":1,"name":"it's \"one\"","facts":"plain","price":0.12345678901234567890}"#)
     );
     let several = json!([{ "id": 2, "name": "two" }, { "id": 3, "name": "three" }]);
@@ -253,7 +262,7 @@ fn endpoints_answer_what_they_are_asked() -> TestResult {
     let note = application.sql("DELETE FROM things WHERE id >= 200 RETURNING name, facts ->> 'more' AS more");
     assert!(note.starts_with("n|1"), "{note}");
 
-    for (method, path, body, status, said) in [
+    for (method, path, body, status, text) in [
         ("GET", "/things?ids=1", null.clone(), 400, "unrecognized parameter \"ids\""),
         ("GET", "/things?id=x", null.clone(), 400, "x"),
         ("PUT", "/things/x", json!({}), 400, "\"x\""),
@@ -263,75 +272,77 @@ fn endpoints_answer_what_they_are_asked() -> TestResult {
         ("GET", "/thing", null.clone(), 404, "/thing"),
         ("GET", "/things/%ff", null.clone(), 400, "UTF-8"),
     ] {
-        let (got, answer) = application.json(method, path, &body)?;
-        let message = answer["message"].as_str().unwrap_or_default();
-        assert!(got == status && message.contains(said), "{method} {path}: {got} {answer}");
+        let (actual_status, response) = application.json(method, path, &body)?;
+        let message = response["message"].as_str().unwrap_or_default();
+        assert!(actual_status == status && message.contains(text), "{method} {path}: {actual_status} {response}");
     }
     // CSRF protection: a page from another origin cannot make a browser modify data.
     let page = "Origin: http://example.com\r\n";
-    assert_eq!(application.ask("POST", "/things", page, "")?.0, 415);
-    assert_eq!(application.ask("POST", "/things", &format!("{page}Content-Type: text/plain\r\n"), "[]")?.0, 415);
+    assert_eq!(application.request("POST", "/things", page, "")?.0, 415);
+    assert_eq!(application.request("POST", "/things", &format!("{page}Content-Type: text/plain\r\n"), "[]")?.0, 415);
 
     // Another user needs EXECUTE on the endpoint, but no privileges on the tables.
     application.sql("CREATE ROLE ann LOGIN; GRANT EXECUTE ON ENDPOINT POST '/things' TO ann");
     let ann = "Authorization: Basic YW5uOg==\r\nContent-Type: application/json\r\n";
-    let (status, answer) = application.ask("POST", "/things", ann, "[]")?;
+    let (status, response) = application.request("POST", "/things", ann, "[]")?;
     assert_eq!(
-        (status, serde_json::from_str(&answer)?),
+        (status, serde_json::from_str(&response)?),
         (202, json!([{ "things": 2, "caller": "ann", "owner": "atoll" }]))
     );
-    assert_eq!(application.ask("GET", "/things", ann, "")?.0, 403);
-    let (_, described) = application.ask("GET", "/openapi.json", ann, "")?;
-    let described: Value = serde_json::from_str(&described)?;
+    assert_eq!(application.request("GET", "/things", ann, "")?.0, 403);
+    let (_, openapi) = application.request("GET", "/openapi.json", ann, "")?;
+    let openapi: Value = serde_json::from_str(&openapi)?;
     assert_eq!(
-        described["paths"]["/things"].as_object().map(serde_json::Map::len),
+        openapi["paths"]["/things"].as_object().map(serde_json::Map::len),
         Some(1),
         "only endpoints that the user may execute should be listed"
     );
-    let (_, described) = application.json("GET", "/openapi.json", null)?;
-    let price = &described["paths"]["/things/{id}"]["put"]["requestBody"]["content"]["application/json"]["schema"]["properties"]
+    let (_, openapi) = application.json("GET", "/openapi.json", null)?;
+    let price = &openapi["paths"]["/things/{id}"]["put"]["requestBody"]["content"]["application/json"]["schema"]["properties"]
         ["price"];
     assert_eq!(price["type"][0], "number");
 
     // Endpoints and the objects they depend on survive a restart.
-    application.ok(&["restart"]);
+    application.run_ok(&["restart"]);
     assert_eq!(application.json("GET", "/things?id=1", null)?, (200, json!([{ "id": 1 }])));
     Ok(())
 }
 
 #[test]
-fn the_same_application_runs_on_a_database_server() -> TestResult {
+fn application_runs_on_external_database() -> TestResult {
     let mut postgres = PostgreSql::start();
     postgres.fresh_database();
     let application = Application::new()?;
     let site = format!("shard1={}", postgres.url());
-    application.ok(&["up", "--site", &site]);
-    assert!(application.ok(&["test"]).contains("12 passed, 0 failed"));
+    application.run_ok(&["up", "--site", &site]);
+    assert!(application.run_ok(&["test"]).contains("12 passed, 0 failed"));
     assert_eq!(application.sql("SELECT engine FROM atoll.sites WHERE name = 'shard1'").trim(), "postgres");
     let elsewhere = format!("shard0={}", postgres.url());
     assert!(
-        application.refused(&["up", "--site", &elsewhere]).contains("MOVE FRAGMENT"),
+        application.run_failing(&["up", "--site", &elsewhere]).contains("MOVE FRAGMENT"),
         "a site that stores rows cannot be redirected"
     );
-    application.ok(&["up", "--site", &site]);
-    assert!(application.refused(&["up", "--site", "shard9=postgres://localhost/x"]).contains("shard0, shard1, shard2"));
+    application.run_ok(&["up", "--site", &site]);
+    assert!(
+        application.run_failing(&["up", "--site", "shard9=postgres://localhost/x"]).contains("shard0, shard1, shard2")
+    );
     // The site URL can come from a variable in an untracked `.env` file.
-    application.ok(&["clean"]);
+    application.run_ok(&["clean"]);
     postgres.fresh_database();
     fs::write(application.path().join(".env"), format!("SHARD = '{}'\n", postgres.url()))?;
-    application.change("atoll.toml", "[server]", "[sites]\nshard1 = \"${SHARD}\"\n\n[server]")?;
-    application.ok(&["up"]);
+    application.replace_in_file("atoll.toml", "[server]", "[sites]\nshard1 = \"${SHARD}\"\n\n[server]")?;
+    application.run_ok(&["up"]);
     assert_eq!(application.sql("SELECT engine FROM atoll.sites WHERE name = 'shard1'").trim(), "postgres");
     Ok(())
 }
 
 #[test]
-fn the_same_application_runs_on_a_broker() -> TestResult {
+fn application_runs_on_kafka_broker() -> TestResult {
     let kafka = rdkafka::mocking::MockCluster::new(1)?;
     kafka.create_topic("events", 3, 1)?;
     let application = Application::new()?;
-    application.ok(&["up", "--site", &format!("bus=kafka://{}", kafka.bootstrap_servers())]);
-    assert!(application.ok(&["test"]).contains("12 passed, 0 failed"));
+    application.run_ok(&["up", "--site", &format!("bus=kafka://{}", kafka.bootstrap_servers())]);
+    assert!(application.run_ok(&["test"]).contains("12 passed, 0 failed"));
     assert_eq!(
         application.sql("SELECT count(*) FROM events").trim(),
         "3",
@@ -340,7 +351,7 @@ fn the_same_application_runs_on_a_broker() -> TestResult {
 
     // An idempotency key is released if its events could not be published.
     let post = || {
-        application.ask(
+        application.request(
             "POST",
             "/api/posts",
             "Idempotency-Key: k\r\nContent-Type: application/json\r\n",
@@ -348,23 +359,23 @@ fn the_same_application_runs_on_a_broker() -> TestResult {
         )
     };
     kafka.broker_down(1)?;
-    application.ok(&["restart"]);
+    application.run_ok(&["restart"]);
     assert_eq!(post()?.0, 503);
     kafka.broker_up(1)?;
-    application.ok(&["restart"]);
+    application.run_ok(&["restart"]);
     assert_eq!((post()?.0, post()?.0), (201, 201));
     assert_eq!(application.sql("SELECT count(*) FROM events").trim(), "4");
     Ok(())
 }
 
 #[test]
-fn the_news_platform_is_an_application() -> TestResult {
-    let application = Application::of("news", &["8084", "5441"])?;
-    application.ok(&["up"]);
-    let said = application.ok(&["test"]);
-    assert!(said.contains("11 passed, 0 failed"), "{said}");
+fn news_example_passes_its_checks() -> TestResult {
+    let application = Application::from_example("news", &["8084", "5441"])?;
+    application.run_ok(&["up"]);
+    let text = application.run_ok(&["test"]);
+    assert!(text.contains("11 passed, 0 failed"), "{text}");
     // Repeating the same requests changes nothing.
-    assert!(application.ok(&["test"]).contains("11 passed, 0 failed"));
+    assert!(application.run_ok(&["test"]).contains("11 passed, 0 failed"));
     assert_eq!(application.sql("SELECT count(*) FROM reads").trim(), "2");
     application.sql("REFRESH MATERIALIZED VIEW be_read; REFRESH MATERIALIZED VIEW popular_rank");
     let (status, ranks) = application.json("GET", "/api/popular/weekly", &Value::Null)?;
@@ -373,8 +384,8 @@ fn the_news_platform_is_an_application() -> TestResult {
 }
 
 #[test]
-fn the_news_platform_loads_its_generated_data() -> TestResult {
-    let application = Application::of("news", &["8084", "5441"])?;
+fn news_example_loads_generated_data() -> TestResult {
+    let application = Application::from_example("news", &["8084", "5441"])?;
     for directory in ["data", "again"] {
         let mut generate = Command::new("python3");
         generate.args(["generate.py", directory, "--scale", "0.001"]).current_dir(application.path());
@@ -386,14 +397,14 @@ fn the_news_platform_loads_its_generated_data() -> TestResult {
         assert!(read("data")? == read("again")?, "{file} differs between two runs");
     }
 
-    let started = application.ok(&["up"]);
+    let started = application.run_ok(&["up"]);
     let url = started
         .split_whitespace()
         .find(|word| word.starts_with("postgres://"))
         .ok_or("output contains no SQL address")?;
     let http_url = format!("http://127.0.0.1:{}", application.http);
-    application.ok(&["load", "--dir", "data", "--url", url]);
-    application.ok(&["load", "media", "--blobs", "data/media", "--url", url, "--http-url", &http_url]);
+    application.run_ok(&["load", "--dir", "data", "--url", url]);
+    application.run_ok(&["load", "media", "--blobs", "data/media", "--url", url, "--http-url", &http_url]);
     let joined = "SELECT count(*) FROM reads JOIN users USING (uid) JOIN articles USING (aid)";
     assert_eq!(application.sql(joined).trim(), "1000");
     // Each of the ten articles has a text and an image, and one also has a video.
@@ -404,8 +415,8 @@ fn the_news_platform_loads_its_generated_data() -> TestResult {
     let (status, ranks) = application.json("GET", "/api/popular/monthly", &Value::Null)?;
     assert_eq!((status, &ranks[0]["aid"]), (200, &json!("a0")));
     let text = fs::read_to_string(application.path().join("data/media/text_a0.txt"))?;
-    assert_eq!(application.ask("GET", "/api/media/text_a0.txt", "", "")?, (200, text));
+    assert_eq!(application.request("GET", "/api/media/text_a0.txt", "", "")?, (200, text));
     // The generated data does not use the keys that `checks.http` writes.
-    application.ok(&["test"]);
+    application.run_ok(&["test"]);
     Ok(())
 }

@@ -2,11 +2,11 @@
 //!
 //! Downloads return exactly the uploaded bytes, and a crash never leaves a blob's row without its content.
 
-use atoll_e2e::asking::{connect, refused, rows, run};
-use atoll_e2e::http::{Answer, request};
+use atoll_e2e::http::{HttpResponse, request};
 use atoll_e2e::objects::Bucket;
 use atoll_e2e::rng::Rng;
 use atoll_e2e::server::Atoll;
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -15,33 +15,33 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-type Outcome = Result<(), Box<dyn std::error::Error>>;
+type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 /// A blob size that exceeds one part of a multipart upload to an object store.
-const LARGE: usize = 40 << 20;
+const LARGE_BLOB_BYTES: usize = 40 << 20;
 
-fn random(seed: u64, bytes: usize) -> Vec<u8> {
+fn random_bytes(seed: u64, bytes: usize) -> Vec<u8> {
     let mut rng = Rng::new(seed);
     std::iter::repeat_with(|| rng.bits()).flat_map(u64::to_le_bytes).take(bytes).collect()
 }
 
-fn bring(atoll: &Atoll, bytes: &[u8]) -> std::io::Result<Answer> {
+fn upload(atoll: &Atoll, bytes: &[u8]) -> std::io::Result<HttpResponse> {
     request(atoll.http_address(), &["POST /blobs", "Content-Type: image/png"], bytes)
 }
 
-fn get(atoll: &Atoll, path: &str, headers: &[&str]) -> std::io::Result<Answer> {
+fn get(atoll: &Atoll, path: &str, headers: &[&str]) -> std::io::Result<HttpResponse> {
     let first = format!("GET {path}");
     let head: Vec<&str> = std::iter::once(first.as_str()).chain(headers.iter().copied()).collect();
     request(atoll.http_address(), &head, &[])
 }
 
-fn bytes_come_and_go(atoll: &mut Atoll) -> Outcome {
-    for bytes in [random(1, LARGE), random(2, 1000), vec![]] {
-        let answer = bring(atoll, &bytes)?;
-        let id = answer.field("id").ok_or_else(|| format!("{answer:?}"))?;
-        assert_eq!((answer.status, answer.header("location")), (201, Some(format!("/blobs/{id}").as_str())));
+fn check_blob_lifecycle(atoll: &mut Atoll) -> TestResult {
+    for bytes in [random_bytes(1, LARGE_BLOB_BYTES), random_bytes(2, 1000), vec![]] {
+        let response = upload(atoll, &bytes)?;
+        let id = response.field("id").ok_or_else(|| format!("{response:?}"))?;
+        assert_eq!((response.status, response.header("location")), (201, Some(format!("/blobs/{id}").as_str())));
         assert_eq!(
-            bring(atoll, &bytes)?.field("id").as_ref(),
+            upload(atoll, &bytes)?.field("id").as_ref(),
             Some(&id),
             "identical content should have the same blob ID"
         );
@@ -55,7 +55,7 @@ fn bytes_come_and_go(atoll: &mut Atoll) -> Outcome {
             let part = get(atoll, &path, &["Range: bytes=100-299"])?;
             assert_eq!((part.status, part.body.as_slice()), (206, &bytes[100..300]));
         }
-        assert_eq!(get(atoll, &path, &[&format!("Range: bytes={LARGE}-")])?.status, 416);
+        assert_eq!(get(atoll, &path, &[&format!("Range: bytes={LARGE_BLOB_BYTES}-")])?.status, 416);
         let head = request(atoll.http_address(), &[&format!("HEAD {path}")], &[])?;
         assert_eq!((head.status, head.body.len()), (200, 0));
         assert_eq!(head.header("content-length"), Some(bytes.len().to_string().as_str()));
@@ -69,15 +69,15 @@ fn bytes_come_and_go(atoll: &mut Atoll) -> Outcome {
         &mut client,
         "CREATE ENDPOINT GET '/api/articles/{aid}/picture' RETURNS BLOB AS SELECT picture FROM articles WHERE aid = :aid",
     );
-    let id = bring(atoll, b"a picture")?.field("id").ok_or("response has no blob ID")?;
+    let id = upload(atoll, b"a picture")?.field("id").ok_or("response has no blob ID")?;
     run(&mut client, &format!("INSERT INTO articles VALUES ('a1', '{id}'), ('a2', NULL)"));
-    assert_eq!(refused(&mut client, "INSERT INTO articles VALUES ('a3', 'none')").0, "23503");
+    assert_eq!(expect_sql_error(&mut client, "INSERT INTO articles VALUES ('a3', 'none')").0, "23503");
     let shown = get(atoll, "/api/articles/a1/picture", &["Range: bytes=2-"])?;
     assert_eq!((shown.status, shown.body.as_slice()), (206, b"picture".as_slice()));
-    for nothing in ["a2", "a9"] {
-        assert_eq!(get(atoll, &format!("/api/articles/{nothing}/picture"), &[])?.status, 404);
+    for article_id in ["a2", "a9"] {
+        assert_eq!(get(atoll, &format!("/api/articles/{article_id}/picture"), &[])?.status, 404);
     }
-    assert_eq!(refused(&mut client, &format!("DELETE FROM atoll.blobs WHERE id = '{id}'")).0, "23503");
+    assert_eq!(expect_sql_error(&mut client, &format!("DELETE FROM atoll.blobs WHERE id = '{id}'")).0, "23503");
 
     // Referenced blobs are retained. Blobs unreferenced for more than a day are deleted together with their content.
     run(&mut client, "UPDATE atoll.blobs SET unused_since = now() - interval '2 days'");
@@ -94,7 +94,7 @@ fn bytes_come_and_go(atoll: &mut Atoll) -> Outcome {
 }
 
 /// Uploads a blob with a one-second pause in the middle of the body.
-fn slowly(address: std::net::SocketAddr) -> std::io::Result<String> {
+fn upload_slowly(address: std::net::SocketAddr) -> std::io::Result<String> {
     let mut stream = std::net::TcpStream::connect(address)?;
     write!(stream, "POST /blobs HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: 8\r\n\r\nslow")?;
     std::thread::sleep(Duration::from_secs(1));
@@ -102,46 +102,46 @@ fn slowly(address: std::net::SocketAddr) -> std::io::Result<String> {
     std::io::read_to_string(stream)
 }
 
-fn files(atoll: &Atoll) -> Vec<PathBuf> {
-    fn within(path: &Path, found: &mut Vec<PathBuf>) {
+fn blob_files(atoll: &Atoll) -> Vec<PathBuf> {
+    fn collect_files(path: &Path, found: &mut Vec<PathBuf>) {
         for entry in fs::read_dir(path).into_iter().flatten().flatten() {
-            if entry.path().is_dir() { within(&entry.path(), found) } else { found.push(entry.path()) }
+            if entry.path().is_dir() { collect_files(&entry.path(), found) } else { found.push(entry.path()) }
         }
     }
     let mut found = vec![];
-    within(&atoll.data().join("blobs"), &mut found);
+    collect_files(&atoll.data().join("blobs"), &mut found);
     found
 }
 
 #[test]
-fn blobs_are_files() -> Outcome {
+fn stores_blobs_in_files() -> TestResult {
     let mut atoll = Atoll::start();
-    bytes_come_and_go(&mut atoll)?;
+    check_blob_lifecycle(&mut atoll)?;
     let began = Instant::now();
-    while files(&atoll).len() > 1 {
-        assert!(began.elapsed() < Duration::from_secs(30), "{:?}", files(&atoll));
+    while blob_files(&atoll).len() > 1 {
+        assert!(began.elapsed() < Duration::from_secs(30), "{:?}", blob_files(&atoll));
         std::thread::sleep(Duration::from_millis(50));
     }
     let mut client = connect(&atoll);
-    let lost = "SELECT count(*) FROM atoll.blobs";
-    assert_eq!(rows(&mut client, lost), ["1"]);
-    assert_eq!(findings(&atoll), Vec::<String>::new());
-    let file = files(&atoll).remove(0);
+    let count_sql = "SELECT count(*) FROM atoll.blobs";
+    assert_eq!(rows(&mut client, count_sql), ["1"]);
+    assert_eq!(verify_findings(&atoll), Vec::<String>::new());
+    let file = blob_files(&atoll).remove(0);
     fs::write(&file, "cut")?;
-    assert_eq!(findings(&atoll), ["unreadable"]);
+    assert_eq!(verify_findings(&atoll), ["unreadable"]);
     fs::remove_file(&file)?;
-    assert_eq!(findings(&atoll), ["missing"], "VERIFY should report the deleted file");
-    assert_eq!(bring(&atoll, b"a picture")?.status, 201, "uploading again should restore the content");
-    assert_eq!(findings(&atoll), Vec::<String>::new());
+    assert_eq!(verify_findings(&atoll), ["missing"], "VERIFY should report the deleted file");
+    assert_eq!(upload(&atoll, b"a picture")?.status, 201, "uploading again should restore the content");
+    assert_eq!(verify_findings(&atoll), Vec::<String>::new());
     Ok(())
 }
 
 /// The sweeper never deletes a blob that is referenced, even by an uncommitted transaction, so it never triggers a
 /// cascading delete.
 #[test]
-fn what_is_referred_to_stays() -> Outcome {
+fn sweeper_retains_referenced_blobs() -> TestResult {
     let mut atoll = Atoll::start();
-    let ids: Vec<String> = (0..3).filter_map(|n| bring(&atoll, &[n]).ok()?.field("id")).collect();
+    let ids: Vec<String> = (0..3).filter_map(|n| upload(&atoll, &[n]).ok()?.field("id")).collect();
     let mut client = connect(&atoll);
     run(&mut client, "CREATE TABLE pictures (id int PRIMARY KEY, b text REFERENCES atoll.blobs ON DELETE CASCADE)");
     run(&mut client, &format!("INSERT INTO pictures VALUES (0, '{}')", ids[0]));
@@ -151,11 +151,11 @@ fn what_is_referred_to_stays() -> Outcome {
     // Add a reference while the sweeper may be running.
     let mut client = connect(&atoll);
     run(&mut client, "BEGIN");
-    let took = client.query(&format!("INSERT INTO pictures VALUES (1, '{}')", ids[1])).is_ok();
+    let inserted = client.query(&format!("INSERT INTO pictures VALUES (1, '{}')", ids[1])).is_ok();
     std::thread::sleep(Duration::from_millis(1500));
-    run(&mut client, if took { "COMMIT" } else { "ROLLBACK" });
+    run(&mut client, if inserted { "COMMIT" } else { "ROLLBACK" });
     let began = Instant::now();
-    let left = if took { "2" } else { "1" };
+    let left = if inserted { "2" } else { "1" };
     while rows(&mut client, "SELECT count(*) FROM atoll.blobs") != [left] {
         assert!(began.elapsed() < Duration::from_secs(30), "{:?}", rows(&mut client, "SELECT * FROM atoll.blobs"));
         std::thread::sleep(Duration::from_millis(50));
@@ -165,56 +165,59 @@ fn what_is_referred_to_stays() -> Outcome {
 }
 
 /// Runs VERIFY and returns the kind of each problem that it reports.
-fn findings(atoll: &Atoll) -> Vec<String> {
+fn verify_findings(atoll: &Atoll) -> Vec<String> {
     let found = connect(atoll).query("VERIFY").unwrap_or_else(|e| panic!("VERIFY: {e}"));
     let kinds = found.rows.into_iter().filter_map(|row| row.into_iter().nth(3)?);
     kinds.filter(|kind| kind != "summary").collect()
 }
 
 #[test]
-fn blobs_are_objects_of_a_store() -> Outcome {
+fn stores_blobs_in_object_store() -> TestResult {
     let Some(bucket) = Bucket::start()? else { return Ok(()) };
     let mut atoll = Atoll::start();
     let mut client = connect(&atoll);
-    assert_eq!(refused(&mut client, "CREATE SITE media ENGINE s3 OPTIONS (url 'http://127.0.0.1:1')").0, "22023");
+    assert_eq!(
+        expect_sql_error(&mut client, "CREATE SITE media ENGINE s3 OPTIONS (url 'http://127.0.0.1:1')").0,
+        "22023"
+    );
     run(&mut client, &format!("CREATE SITE media {}", bucket.definition()));
-    assert_eq!(refused(&mut client, "CREATE TABLE t (id int PRIMARY KEY) TABLESPACE media").0, "42809");
+    assert_eq!(expect_sql_error(&mut client, "CREATE TABLE t (id int PRIMARY KEY) TABLESPACE media").0, "42809");
     assert_eq!(rows(&mut client, "SELECT engine FROM atoll.sites WHERE name = 'media'"), ["s3"]);
-    bytes_come_and_go(&mut atoll)?;
-    assert_eq!(files(&atoll), Vec::<PathBuf>::new());
+    check_blob_lifecycle(&mut atoll)?;
+    assert_eq!(blob_files(&atoll), Vec::<PathBuf>::new());
     let mut client = connect(&atoll);
-    assert_eq!(refused(&mut client, "DROP SITE media").0, "2BP01");
-    assert_eq!(findings(&atoll), Vec::<String>::new());
+    assert_eq!(expect_sql_error(&mut client, "DROP SITE media").0, "2BP01");
+    assert_eq!(verify_findings(&atoll), Vec::<String>::new());
     // An upload that overlaps a change to the site must fail instead of being acknowledged.
     let address = atoll.http_address();
-    let slow = std::thread::spawn(move || slowly(address));
+    let slow = std::thread::spawn(move || upload_slowly(address));
     std::thread::sleep(Duration::from_millis(300));
     run(&mut client, "ALTER SITE media OPTIONS (ADD region 'eu-central-1')");
-    let answer = slow.join().map_err(|_| "upload thread panicked")??;
-    assert!(answer.contains("409") || answer.contains("400"), "{answer}");
+    let response = slow.join().map_err(|_| "upload thread panicked")??;
+    assert!(response.contains("409") || response.contains("400"), "{response}");
     run(&mut client, "ALTER SITE media OPTIONS (SET secret_key 'wrong')");
-    let answer = bring(&atoll, b"something")?;
-    assert_eq!(answer.status, 503, "{}", String::from_utf8_lossy(&answer.body));
+    let response = upload(&atoll, b"something")?;
+    assert_eq!(response.status, 503, "{}", String::from_utf8_lossy(&response.body));
     Ok(())
 }
 
 #[test]
-fn no_crash_leaves_a_row_without_its_bytes() -> Outcome {
+fn crash_never_leaves_blob_row_without_content() -> TestResult {
     let mut atoll = Atoll::start();
-    bring(&atoll, b"the first")?;
-    let known = Mutex::new(vec![]);
+    upload(&atoll, b"the first")?;
+    let acknowledged = Mutex::new(vec![]);
     for round in 0..6_u64 {
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
             for thread in 0..4_u64 {
-                let (atoll, known, stop) = (&atoll, &known, &stop);
+                let (atoll, acknowledged, stop) = (&atoll, &acknowledged, &stop);
                 scope.spawn(move || {
                     let mut rng = Rng::new(round * 10 + thread);
                     while !stop.load(Ordering::Relaxed) {
-                        let bytes = random(rng.bits(), 1 + rng.below(300_000));
-                        let Ok(answer) = bring(atoll, &bytes) else { return };
-                        if answer.status == 201 {
-                            known.lock().expect("mutex should not be poisoned").extend(answer.field("id"));
+                        let bytes = random_bytes(rng.bits(), 1 + rng.below(300_000));
+                        let Ok(response) = upload(atoll, &bytes) else { return };
+                        if response.status == 201 {
+                            acknowledged.lock().expect("mutex should not be poisoned").extend(response.field("id"));
                         }
                     }
                 });
@@ -227,35 +230,35 @@ fn no_crash_leaves_a_row_without_its_bytes() -> Outcome {
         atoll.kill();
         atoll.restart()?;
         let ids = rows(&mut connect(&atoll), "SELECT id FROM atoll.blobs");
-        for id in known.lock().expect("mutex should not be poisoned").iter() {
+        for id in acknowledged.lock().expect("mutex should not be poisoned").iter() {
             assert!(ids.contains(id), "an acknowledged blob is missing");
         }
-        assert_eq!(findings(&atoll), Vec::<String>::new());
+        assert_eq!(verify_findings(&atoll), Vec::<String>::new());
     }
-    let known = known.into_inner().expect("mutex should not be poisoned");
-    println!("{} blobs over 6 crashes, {} files", known.len(), files(&atoll).len());
-    assert!(known.len() > 20, "too few blobs were uploaded");
-    for id in known.iter().step_by(7) {
-        let answer = get(&atoll, &format!("/blobs/{id}"), &[])?;
-        let again = bring(&atoll, &answer.body)?;
+    let acknowledged = acknowledged.into_inner().expect("mutex should not be poisoned");
+    println!("{} blobs over 6 crashes, {} files", acknowledged.len(), blob_files(&atoll).len());
+    assert!(acknowledged.len() > 20, "too few blobs were uploaded");
+    for id in acknowledged.iter().step_by(7) {
+        let response = get(&atoll, &format!("/blobs/{id}"), &[])?;
+        let again = upload(&atoll, &response.body)?;
         assert_eq!(
-            (answer.status, again.field("id").as_ref()),
+            (response.status, again.field("id").as_ref()),
             (200, Some(id)),
             "downloaded content should match the blob ID"
         );
     }
     // Files left by incomplete uploads are deleted after a week.
-    for file in files(&atoll) {
+    for file in blob_files(&atoll) {
         Command::new("touch").args(["-d", "8 days ago"]).arg(&file).status()?;
     }
     atoll.terminate()?;
     atoll.restart()?;
     let rows = rows(&mut connect(&atoll), "SELECT object FROM atoll.blobs").len();
     let began = Instant::now();
-    while files(&atoll).len() != rows {
-        assert!(began.elapsed() < Duration::from_secs(30), "found {} files for {rows} blobs", files(&atoll).len());
+    while blob_files(&atoll).len() != rows {
+        assert!(began.elapsed() < Duration::from_secs(30), "found {} files for {rows} blobs", blob_files(&atoll).len());
         std::thread::sleep(Duration::from_millis(50));
     }
-    assert_eq!(findings(&atoll), Vec::<String>::new());
+    assert_eq!(verify_findings(&atoll), Vec::<String>::new());
     Ok(())
 }

@@ -1,12 +1,12 @@
 //! Protocol details that clients act on: command tags and `100 Continue`.
 
-use atoll_e2e::asking::{connect, run};
 use atoll_e2e::http::request;
 use atoll_e2e::server::{Atoll, Server as _};
+use atoll_e2e::sql_helpers::{connect, run};
 use std::process::Command;
 
 #[test]
-fn psql_understands_the_tags_of_fragment_commands() {
+fn psql_accepts_fragment_command_tags() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY) WITH (fragments = 2)");
@@ -21,7 +21,7 @@ fn psql_understands_the_tags_of_fragment_commands() {
 }
 
 #[test]
-fn a_body_that_is_announced_as_too_large_is_not_asked_for() {
+fn rejects_oversized_content_length_without_requesting_body() {
     let atoll = Atoll::start();
     for (line, length) in [("POST /blobs", (64_u64 << 30) + 1), ("POST /query", 1 << 30)] {
         let length = format!("Content-Length: {length}");

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 /// Returns the directory in which the clients are installed.
-pub(crate) fn environment() -> PathBuf {
+pub(crate) fn test_env_dir() -> PathBuf {
     if let Some(directory) = std::env::var_os("ATOLL_TEST_ENV") {
         return directory.into();
     }
@@ -21,7 +21,7 @@ pub(crate) fn environment() -> PathBuf {
 
 /// Runs a client with `input` on stdin and returns its output. Panics if the client fails.
 fn run(command: &mut Command, input: &str) -> String {
-    let shown = format!("{command:?}");
+    let command_line = format!("{command:?}");
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -30,7 +30,7 @@ fn run(command: &mut Command, input: &str) -> String {
         .env("PSQLRC", "/dev/null")
         .env_remove("PGOPTIONS")
         .spawn()
-        .unwrap_or_else(|e| panic!("could not run {shown}: {e}; run scripts/test to install it"));
+        .unwrap_or_else(|e| panic!("could not run {command_line}: {e}; run scripts/test to install it"));
     let mut stdin = child.stdin.take().expect("stdin should be piped");
     let input = input.to_string();
     let writer = std::thread::spawn(move || {
@@ -40,12 +40,12 @@ fn run(command: &mut Command, input: &str) -> String {
     let output = child.wait_with_output().expect("should read the client's output");
     writer.join().expect("writer thread should not panic");
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{shown}: {}\n{out}\n{err}", output.status);
+    assert!(output.status.success(), "{command_line}: {}\n{out}\n{err}", output.status);
     format!("{out}\n{err}")
 }
 
 fn python(server: &dyn Server, script: &str) {
-    let program = environment().join("venv/bin/python");
+    let program = test_env_dir().join("venv/bin/python");
     let output = run(Command::new(program).arg(repository().join("tests/clients").join(script)).arg(server.url()), "");
     assert!(output.contains("ok"), "{output}");
 }
@@ -64,7 +64,7 @@ fn asyncpg(server: &dyn Server) {
 
 fn node_postgres(server: &dyn Server) {
     let script = repository().join("tests/clients/node_test.js");
-    let modules = environment().join("node/node_modules");
+    let modules = test_env_dir().join("node/node_modules");
     let output = run(Command::new("node").env("NODE_PATH", modules).arg(script).arg(server.url()), "");
     assert!(output.contains("ok"), "{output}");
 }
@@ -246,7 +246,7 @@ macro_rules! on_both {
 on_both!(psql, pgbench, psycopg, sqlalchemy, asyncpg, node_postgres, pgjdbc, tokio_postgres);
 
 #[test]
-fn the_console_at_three_nodes_of_which_one_dies() {
+fn console_survives_failure_of_one_of_three_nodes() {
     let page_port = atoll_e2e::server::free_port().expect("a port should be free");
     let origin = format!("http://127.0.0.1:{page_port}");
     let cluster = atoll_e2e::cluster::Cluster::start_with(3, &|_| vec![("ATOLL_CORS_ORIGINS", origin.clone())]);
@@ -257,7 +257,7 @@ fn the_console_at_three_nodes_of_which_one_dies() {
     let (used, victim) = (cluster.node(1), cluster.node(3).process_id().expect("node should be running"));
     let mut command = Command::new("node");
     command
-        .env("NODE_PATH", environment().join("node/node_modules"))
+        .env("NODE_PATH", test_env_dir().join("node/node_modules"))
         .arg(repository().join("tests/clients/console_test.js"));
     command.args([
         used.http_address().to_string(),
@@ -270,14 +270,14 @@ fn the_console_at_three_nodes_of_which_one_dies() {
 }
 
 #[test]
-fn collectors_get_the_log() {
+fn exports_logs_to_collectors() {
     let atoll = atoll_e2e::server::atoll_command().expect("atoll binary should be built");
-    let mut command = Command::new(environment().join("venv/bin/python"));
+    let mut command = Command::new(test_env_dir().join("venv/bin/python"));
     run(command.arg(repository().join("tests/clients/logs_test.py")).arg(atoll.get_program()), "");
 }
 
 #[test]
-fn a_kafka_broker_with_a_password_and_aborted_transactions() {
-    let (atoll, mut command) = (Atoll::start(), Command::new(environment().join("venv/bin/python")));
+fn kafka_broker_with_password_and_aborted_transactions() {
+    let (atoll, mut command) = (Atoll::start(), Command::new(test_env_dir().join("venv/bin/python")));
     run(command.arg(repository().join("tests/clients/broker_test.py")).arg(atoll.address().port().to_string()), "");
 }

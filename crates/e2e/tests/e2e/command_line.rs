@@ -20,7 +20,7 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
-fn the_example_configuration_is_a_configuration() {
+fn example_configuration_is_valid() {
     let directory = tempfile::tempdir().expect("should create a temporary directory");
     let example = run(atoll().args(["config", "--example"]));
     assert!(example.status.success(), "{}", text(&example));
@@ -29,13 +29,13 @@ fn the_example_configuration_is_a_configuration() {
     let shown = run(atoll().args(["config", "--config"]).arg(&file));
     assert!(shown.status.success(), "{}", text(&shown));
     std::fs::write(&file, "no_such_setting = 1\n").expect("should write the file");
-    let refused = run(atoll().args(["config", "--config"]).arg(&file));
-    assert!(!refused.status.success() && text(&refused).contains("no_such_setting"), "{}", text(&refused));
+    let rejected = run(atoll().args(["config", "--config"]).arg(&file));
+    assert!(!rejected.status.success() && text(&rejected).contains("no_such_setting"), "{}", text(&rejected));
 }
 
 /// The shell works with any PostgreSQL-compatible server, so PostgreSQL serves as the reference.
 #[test]
-fn the_shell_prints_what_it_is_asked_for() {
+fn shell_prints_results_in_requested_format() {
     let (postgres, atoll_server) = (PostgreSql::start(), Atoll::start());
     for server in [&postgres as &dyn Server, &atoll_server] {
         let sql = |arguments: &[&str]| run(atoll().arg("sql").args(arguments).arg(server.url()));
@@ -60,7 +60,7 @@ fn the_shell_prints_what_it_is_asked_for() {
 }
 
 #[test]
-fn a_load_keeps_good_rows_and_writes_down_bad_ones() {
+fn load_imports_valid_rows_and_writes_reject_file() {
     let server = Atoll::start();
     let mut client = server.connect().expect("should connect");
     for n in 1..=2 {
@@ -109,30 +109,30 @@ fn a_load_keeps_good_rows_and_writes_down_bad_ones() {
 /// `--password-file` sets the initial password, which lets the server listen on non-loopback addresses. Later changes
 /// to the file have no effect.
 #[test]
-fn a_file_has_the_first_password() -> Result<(), Box<dyn std::error::Error>> {
+fn password_file_sets_only_initial_password() -> Result<(), Box<dyn std::error::Error>> {
     let directory = tempfile::tempdir()?;
     let (file, port) = (directory.path().join("password"), free_port()?);
     // A server restricted to loopback listens only on 127.0.0.1, so it would not be reachable at 127.0.0.2.
     let url = |password: &str| format!("postgres://atoll:{password}@127.0.0.2:{port}/atoll");
-    let ask = |password: &str| run(atoll().args(["sql", "-c", "SELECT current_user", &url(password)]));
+    let login = |password: &str| run(atoll().args(["sql", "-c", "SELECT current_user", &url(password)]));
     for written in ["s3cret\n", "another\n"] {
         std::fs::write(&file, written)?;
         let mut serve = atoll();
         serve.args(["serve", "--http-addr", "127.0.0.1:0", "--sql-addr", &format!("0.0.0.0:{port}"), "--data"]);
         let mut server = serve.arg(directory.path().join("data")).arg("--password-file").arg(&file).spawn()?;
         let began = Instant::now();
-        let answer = loop {
-            let answer = ask("s3cret");
-            if answer.status.success() || began.elapsed() > Duration::from_secs(60) {
-                break answer;
+        let response = loop {
+            let response = login("s3cret");
+            if response.status.success() || began.elapsed() > Duration::from_secs(60) {
+                break response;
             }
             std::thread::sleep(Duration::from_millis(100));
         };
-        let refused = ask("another");
+        let rejected = login("another");
         server.kill()?;
         server.wait()?;
-        assert!(answer.status.success(), "{}", text(&answer));
-        assert!(text(&refused).contains("password authentication failed"), "{}", text(&refused));
+        assert!(response.status.success(), "{}", text(&response));
+        assert!(text(&rejected).contains("password authentication failed"), "{}", text(&rejected));
     }
     Ok(())
 }
@@ -145,7 +145,7 @@ fn http(server: &Atoll, method: &str, path: &str, body: &str) -> (u16, String) {
 }
 
 #[test]
-fn http_answers() {
+fn http_api_serves_queries_and_status() {
     let server = Atoll::start();
     let query = |body: Value| {
         let (status, text) = http(&server, "POST", "/query", &body.to_string());
@@ -156,35 +156,35 @@ fn http_answers() {
         "CREATE TABLE h (id int PRIMARY KEY, t text, n numeric(6,2), at timestamptz)",
         "INSERT INTO h VALUES (1, 'ä', 1.50, '2024-01-01 00:00:00+00'), (2, NULL, NULL, NULL)",
     ] {
-        let (status, answer) = query(json!({ "query": sql }));
-        assert_eq!((status, &answer["success"]), (200, &json!(true)), "{sql}: {answer}");
+        let (status, response) = query(json!({ "query": sql }));
+        assert_eq!((status, &response["success"]), (200, &json!(true)), "{sql}: {response}");
     }
-    let (status, answer) =
+    let (status, response) =
         query(json!({ "query": "SELECT id, t, n FROM h WHERE id >= $1 ORDER BY id", "params": [1] }));
-    assert_eq!(status, 200, "{answer}");
-    assert_eq!(answer["data"].as_array().map(Vec::len), Some(2), "{answer}");
-    assert_eq!((&answer["data"][0]["id"], &answer["data"][0]["t"]), (&json!(1), &json!("ä")), "{answer}");
-    assert_eq!(answer["data"][1]["t"], Value::Null, "{answer}");
+    assert_eq!(status, 200, "{response}");
+    assert_eq!(response["data"].as_array().map(Vec::len), Some(2), "{response}");
+    assert_eq!((&response["data"][0]["id"], &response["data"][0]["t"]), (&json!(1), &json!("ä")), "{response}");
+    assert_eq!(response["data"][1]["t"], Value::Null, "{response}");
     let columns: Vec<&str> =
-        answer["columns"].as_array().into_iter().flatten().filter_map(|c| c["name"].as_str()).collect();
-    assert_eq!(columns, ["id", "t", "n"], "{answer}");
-    let (status, answer) = query(json!({ "query": "SELECT * FROM nosuch" }));
-    assert_eq!((status, &answer["sqlstate"]), (400, &json!("42P01")), "{answer}");
-    let (status, answer) = query(json!({ "query": "INSERT INTO h (id) VALUES (1)" }));
-    assert_eq!((status, &answer["sqlstate"]), (409, &json!("23505")), "{answer}");
+        response["columns"].as_array().into_iter().flatten().filter_map(|c| c["name"].as_str()).collect();
+    assert_eq!(columns, ["id", "t", "n"], "{response}");
+    let (status, response) = query(json!({ "query": "SELECT * FROM nosuch" }));
+    assert_eq!((status, &response["sqlstate"]), (400, &json!("42P01")), "{response}");
+    let (status, response) = query(json!({ "query": "INSERT INTO h (id) VALUES (1)" }));
+    assert_eq!((status, &response["sqlstate"]), (409, &json!("23505")), "{response}");
     assert_eq!(http(&server, "POST", "/query", "{not json").0, 400);
     assert_eq!(http(&server, "GET", "/nosuch", "").0, 404);
     assert_eq!(http(&server, "GET", "/health", "").0, 200);
-    let (status, answer) = http(&server, "GET", "/status", "");
-    assert!(status == 200 && answer.contains("main"), "{answer}");
-    let (status, answer) = http(&server, "GET", "/metrics", "");
-    assert!(status == 200 && answer.contains("# TYPE"), "{answer}");
-    let (status, answer) = http(&server, "GET", "/openapi.json", "");
-    assert!(status == 200 && answer.contains("\"/query\""), "{answer}");
+    let (status, response) = http(&server, "GET", "/status", "");
+    assert!(status == 200 && response.contains("main"), "{response}");
+    let (status, response) = http(&server, "GET", "/metrics", "");
+    assert!(status == 200 && response.contains("# TYPE"), "{response}");
+    let (status, response) = http(&server, "GET", "/openapi.json", "");
+    assert!(status == 200 && response.contains("\"/query\""), "{response}");
 }
 
 #[test]
-fn a_demo_ends_by_itself_with_its_answers() {
+fn demo_prints_results_and_exits() {
     let directory = tempfile::tempdir().expect("should create a temporary directory");
     let demo = || {
         let mut command = atoll();

@@ -1,8 +1,8 @@
 //! A consumer's result equals that of running its statements once per event, in order, whether it is batched or not.
 
-use atoll_e2e::asking::{becomes, connect, rows, run};
 use atoll_e2e::http::request;
 use atoll_e2e::server::Atoll;
+use atoll_e2e::sql_helpers::{await_query_result, connect, rows, run};
 use atoll_e2e::wire::Client;
 
 const COLUMNS: &str = "k int, v int, op text";
@@ -60,7 +60,7 @@ fn check(cases: &[Case], batched: &str) {
         run(&mut client, &format!("CREATE TOPIC ev ({COLUMNS}) WITH (fragments = 3)"));
         run(&mut client, &format!("INSERT INTO ev VALUES {}", EVENTS.join(", ")));
         run(&mut client, &format!("CREATE CONSUMER c ON ev AS $$ {statements} $$"));
-        becomes(&mut client, "SELECT waiting, last_error FROM atoll.consumers", &["0,-"]);
+        await_query_result(&mut client, "SELECT waiting, last_error FROM atoll.consumers", &["0,-"]);
         assert_eq!(contents(&mut client), expected, "{statements}");
         let state = rows(&mut client, "SELECT rejected, batched FROM atoll.consumers");
         assert_eq!(state, [format!("{rejected},{batched}")], "{statements}");
@@ -70,7 +70,7 @@ fn check(cases: &[Case], batched: &str) {
 }
 
 #[test]
-fn statements_that_cannot_be_batched_run_once_per_event() {
+fn unbatchable_statements_run_once_per_event() {
     let cases = [
         Case {
             rows: "INSERT INTO t VALUES (1, 0), (2, 0)",
@@ -100,7 +100,7 @@ fn statements_that_cannot_be_batched_run_once_per_event() {
 }
 
 #[test]
-fn batches_give_the_result_of_single_events() {
+fn batches_match_per_event_results() {
     let cases = [
         Case { u: "id serial, k int", statements: "INSERT INTO u (k) SELECT abs(k) FROM ev", ..KEYED },
         Case { statements: "INSERT INTO u SELECT DISTINCT k, 0 FROM ev ORDER BY 1", ..KEYED },
@@ -143,7 +143,7 @@ fn batches_give_the_result_of_single_events() {
 }
 
 #[test]
-fn the_social_example_is_batched() -> std::io::Result<()> {
+fn social_example_is_batched() -> std::io::Result<()> {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     let schema = std::fs::read_to_string(atoll_e2e::repository().join("examples/social/schema.sql"))?;
@@ -157,7 +157,7 @@ fn the_social_example_is_batched() -> std::io::Result<()> {
 }
 
 #[test]
-fn restart_processes_a_long_topic_in_order() {
+fn restart_processes_long_topic_in_order() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(&mut client, "CREATE TOPIC ev (n int); CREATE TABLE t (id serial PRIMARY KEY, n int)");
@@ -167,17 +167,17 @@ fn restart_processes_a_long_topic_in_order() {
             &mut client,
             &format!("INSERT INTO ev SELECT n FROM generate_series({first}, {first} + 1199) n ORDER BY n"),
         );
-        becomes(&mut client, "SELECT count(*) FROM t", &[&(first + 1199).to_string()]);
+        await_query_result(&mut client, "SELECT count(*) FROM t", &[&(first + 1199).to_string()]);
     }
     run(&mut client, "DELETE FROM t");
     run(&mut client, "ALTER CONSUMER c RESTART");
-    becomes(&mut client, "SELECT count(*) FROM t", &["2400"]);
+    await_query_result(&mut client, "SELECT count(*) FROM t", &["2400"]);
     let expected: Vec<String> = (1..=2400).map(|n| n.to_string()).collect();
     assert_eq!(rows(&mut client, "SELECT n FROM t ORDER BY id"), expected);
 }
 
 #[test]
-fn the_metrics_of_a_dropped_consumer_disappear() {
+fn dropping_consumer_removes_its_metrics() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     let series = || {
@@ -189,7 +189,7 @@ fn the_metrics_of_a_dropped_consumer_disappear() {
     // The first event has been counted by the time the second is processed.
     for count in ["1", "2"] {
         run(&mut client, "INSERT INTO ev VALUES (1)");
-        becomes(&mut client, "SELECT count(*) FROM t", &[count]);
+        await_query_result(&mut client, "SELECT count(*) FROM t", &[count]);
     }
     assert_eq!(series(), 5);
     assert!(atoll.metric("atoll_consumer_events_total{consumer=\"c\",outcome=\"done\"}") >= 1.0);

@@ -3,16 +3,16 @@
 //! Each event is processed exactly once despite crashes, and an event that fails does not block the others.
 //! `ATOLL_EVENTS_SECONDS` sets the duration of the crash test.
 
-use atoll_e2e::asking::{becomes, connect, refused, rows, run};
 use atoll_e2e::budget;
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 #[test]
-fn events_are_worked_on_as_they_come() {
+fn consumer_processes_events_as_they_arrive() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(&mut client, "CREATE TOPIC events (kind text, body jsonb) WITH (retention = '7 days')");
@@ -22,10 +22,14 @@ fn events_are_worked_on_as_they_come() {
         &mut client,
         "CREATE CONSUMER posts ON events AS INSERT INTO posts SELECT event_id, body ->> 'content' FROM events WHERE kind = 'post'",
     );
-    becomes(&mut client, "SELECT content FROM posts", &["before"]);
+    await_query_result(&mut client, "SELECT content FROM posts", &["before"]);
     run(&mut client, "INSERT INTO events (kind, body) VALUES ('post', '{\"content\": \"after\"}')");
-    becomes(&mut client, "SELECT content FROM posts ORDER BY id", &["before", "after"]);
-    becomes(&mut client, "SELECT topic, waiting, rejected, last_error FROM atoll.consumers", &["events,0,0,-"]);
+    await_query_result(&mut client, "SELECT content FROM posts ORDER BY id", &["before", "after"]);
+    await_query_result(
+        &mut client,
+        "SELECT topic, waiting, rejected, last_error FROM atoll.consumers",
+        &["events,0,0,-"],
+    );
 
     // Events from a transaction that rolls back are not delivered.
     run(&mut client, "BEGIN");
@@ -37,16 +41,20 @@ fn events_are_worked_on_as_they_come() {
         &mut client,
         "INSERT INTO events SELECT 'post', jsonb_build_object('content', CASE WHEN n <> 5 THEN n::text END) FROM generate_series(1, 9) n",
     );
-    becomes(&mut client, "SELECT count(*) FROM posts", &["10"]);
-    becomes(&mut client, "SELECT sqlstate, reason LIKE 'null value%' FROM atoll.rejected_posts", &["23502,t"]);
+    await_query_result(&mut client, "SELECT count(*) FROM posts", &["10"]);
+    await_query_result(
+        &mut client,
+        "SELECT sqlstate, reason LIKE 'null value%' FROM atoll.rejected_posts",
+        &["23502,t"],
+    );
     run(
         &mut client,
         "CREATE OR REPLACE CONSUMER posts ON events AS \
          INSERT INTO posts SELECT event_id, coalesce(body ->> 'content', 'empty') FROM events WHERE kind = 'post'",
     );
     run(&mut client, "ALTER CONSUMER posts RETRY");
-    becomes(&mut client, "SELECT count(*) FROM posts WHERE content = 'empty'", &["1"]);
-    becomes(&mut client, "SELECT count(*) FROM atoll.rejected_posts", &["0"]);
+    await_query_result(&mut client, "SELECT count(*) FROM posts WHERE content = 'empty'", &["1"]);
+    await_query_result(&mut client, "SELECT count(*) FROM atoll.rejected_posts", &["0"]);
 
     // While a consumer lacks a privilege, it reports the error and its events wait. It resumes automatically once the
     // privilege is granted.
@@ -62,22 +70,22 @@ fn events_are_worked_on_as_they_come() {
         "CREATE CONSUMER log ON events AS $$ INSERT INTO log SELECT 1 FROM events; INSERT INTO log VALUES (2) $$",
     );
     run(&mut client, "RESET ROLE");
-    becomes(&mut client, "SELECT count(*) FROM log WHERE n = 1", &["12"]);
+    await_query_result(&mut client, "SELECT count(*) FROM log WHERE n = 1", &["12"]);
     run(&mut client, "REVOKE INSERT ON log FROM ann");
     run(&mut client, "INSERT INTO events VALUES ('like')");
     let state = "SELECT waiting, rejected, last_error FROM atoll.consumers WHERE name = 'log'";
-    becomes(&mut client, state, &["1,0,permission denied for table log"]);
+    await_query_result(&mut client, state, &["1,0,permission denied for table log"]);
     run(&mut client, "GRANT INSERT ON log TO ann");
-    becomes(&mut client, "SELECT count(*) FROM log WHERE n = 1", &["13"]);
-    becomes(&mut client, state, &["0,0,-"]);
+    await_query_result(&mut client, "SELECT count(*) FROM log WHERE n = 1", &["13"]);
+    await_query_result(&mut client, state, &["0,0,-"]);
     run(&mut client, "ALTER CONSUMER log RESTART");
-    becomes(&mut client, "SELECT count(*) FROM log WHERE n = 1", &["26"]);
+    await_query_result(&mut client, "SELECT count(*) FROM log WHERE n = 1", &["26"]);
     let shown = rows(&mut client, "SHOW CREATE CONSUMER log");
     assert!(shown[0].starts_with("CREATE CONSUMER log ON events AS $$ INSERT INTO log"), "{shown:?}");
 }
 
 #[test]
-fn what_makes_no_sense_is_refused() {
+fn rejects_invalid_topic_and_consumer_statements() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(&mut client, "CREATE TOPIC events (n int)");
@@ -102,24 +110,24 @@ fn what_makes_no_sense_is_refused() {
         ("ALTER CONSUMER x RETRY", "42704"),
     ] {
         run(&mut client, "INSERT INTO events VALUES (1)");
-        assert_eq!(refused(&mut client, statement).0, sqlstate, "{statement}");
+        assert_eq!(expect_sql_error(&mut client, statement).0, sqlstate, "{statement}");
     }
     // Writing to a topic requires no privileges on its consumers.
     run(&mut client, "CREATE ROLE ann");
     run(&mut client, "GRANT INSERT ON events TO ann; GRANT ALL ON ALL TABLES IN SCHEMA public TO ann");
     run(&mut client, "SET ROLE ann");
     run(&mut client, "INSERT INTO events VALUES (7)");
-    assert_eq!(refused(&mut client, "SELECT * FROM atoll.waiting_c").0, "42501");
-    assert_eq!(refused(&mut client, "DROP CONSUMER c").0, "42501");
+    assert_eq!(expect_sql_error(&mut client, "SELECT * FROM atoll.waiting_c").0, "42501");
+    assert_eq!(expect_sql_error(&mut client, "DROP CONSUMER c").0, "42501");
     run(&mut client, "RESET ROLE");
-    becomes(&mut client, "SELECT count(*) FROM t WHERE n = 7", &["1"]);
+    await_query_result(&mut client, "SELECT count(*) FROM t WHERE n = 7", &["1"]);
     assert_eq!(rows(&mut client, "SELECT relname FROM pg_class WHERE relkind = 'r' ORDER BY 1"), ["events", "t"]);
     run(&mut client, "DROP TOPIC events CASCADE");
     assert_eq!(rows(&mut client, "SELECT name FROM atoll.tables"), ["t"]);
 }
 
 #[test]
-fn what_a_transaction_does_not_see_is_not_forgotten() {
+fn new_consumer_does_not_miss_concurrent_events() {
     let atoll = Atoll::start();
     let (mut client, mut other) = (connect(&atoll), connect(&atoll));
     run(&mut client, "CREATE TOPIC events (n int); CREATE TABLE t (n int)");
@@ -127,7 +135,7 @@ fn what_a_transaction_does_not_see_is_not_forgotten() {
     run(&mut client, "BEGIN ISOLATION LEVEL REPEATABLE READ");
     assert_eq!(rows(&mut client, "SELECT count(*) FROM events"), ["0"]);
     run(&mut other, "INSERT INTO events VALUES (1)");
-    assert_eq!(refused(&mut client, create).0, "25001");
+    assert_eq!(expect_sql_error(&mut client, create).0, "25001");
     run(&mut client, "ROLLBACK");
     // This writer starts before CREATE CONSUMER is issued and commits afterwards.
     run(&mut other, "BEGIN");
@@ -139,22 +147,22 @@ fn what_a_transaction_does_not_see_is_not_forgotten() {
         created.join().expect("CREATE CONSUMER should succeed");
     });
     run(&mut other, "INSERT INTO events VALUES (3)");
-    becomes(&mut other, "SELECT n FROM t ORDER BY n", &["1", "2", "3"]);
+    await_query_result(&mut other, "SELECT n FROM t ORDER BY n", &["1", "2", "3"]);
 }
 
 #[test]
-fn an_event_beyond_the_limits_holds_up_nobody() {
+fn oversized_event_does_not_block_others() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(&mut client, "CREATE TOPIC events (k text); CREATE TABLE t (k text PRIMARY KEY)");
     run(&mut client, "CREATE CONSUMER c ON events AS INSERT INTO t SELECT k FROM events");
     run(&mut client, "INSERT INTO events VALUES ('first'), (repeat('long', 32000)), ('last')");
-    becomes(&mut client, "SELECT k FROM t ORDER BY k", &["first", "last"]);
-    becomes(&mut client, "SELECT sqlstate FROM atoll.rejected_c", &["54000"]);
+    await_query_result(&mut client, "SELECT k FROM t ORDER BY k", &["first", "last"]);
+    await_query_result(&mut client, "SELECT sqlstate FROM atoll.rejected_c", &["54000"]);
 }
 
 #[test]
-fn a_materialized_view_is_refreshed_with_its_owners_rights() {
+fn materialized_view_refreshes_with_owner_privileges() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(&mut client, "CREATE SEQUENCE counter; CREATE ROLE ann; GRANT CREATE ON SCHEMA public TO ann");
@@ -162,18 +170,18 @@ fn a_materialized_view_is_refreshed_with_its_owners_rights() {
     run(&mut client, "CREATE MATERIALIZED VIEW v AS SELECT setval('counter', 1000) AS n WITH NO DATA");
     run(&mut client, "CREATE MATERIALIZED VIEW who AS SELECT current_user::text AS name WITH NO DATA");
     run(&mut client, "RESET ROLE");
-    assert_eq!(refused(&mut client, "REFRESH MATERIALIZED VIEW v").0, "42501");
+    assert_eq!(expect_sql_error(&mut client, "REFRESH MATERIALIZED VIEW v").0, "42501");
     run(&mut client, "REFRESH MATERIALIZED VIEW who");
     assert_eq!(rows(&mut client, "SELECT name, current_user::text, nextval('counter') FROM who"), ["ann,atoll,1"]);
     // A view refreshes automatically once its interval has elapsed and its input has changed.
     run(&mut client, "CREATE TABLE t (n int)");
     run(&mut client, "CREATE MATERIALIZED VIEW c WITH (refresh = '1 second') AS SELECT count(*) AS n FROM t");
     run(&mut client, "INSERT INTO t VALUES (1)");
-    becomes(&mut client, "SELECT n FROM c", &["1"]);
+    await_query_result(&mut client, "SELECT n FROM c", &["1"]);
 }
 
 #[test]
-fn what_show_create_gives_makes_the_same_again() {
+fn show_create_round_trips() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(&mut client, "CREATE SITE a");
@@ -202,7 +210,7 @@ fn what_show_create_gives_makes_the_same_again() {
 }
 
 #[test]
-fn all_that_an_application_is_made_of_can_be_given_away() {
+fn application_objects_can_change_owner() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(&mut client, "CREATE ROLE ann; CREATE ROLE bob; CREATE TOPIC e (n int); CREATE TABLE t (n int)");
@@ -215,39 +223,39 @@ fn all_that_an_application_is_made_of_can_be_given_away() {
         ("ENDPOINT GET '/x'", "endpoints"),
         ("MATERIALIZED VIEW m", "materialized_views"),
     ] {
-        assert_eq!(refused(&mut client, &format!("SET ROLE bob; ALTER {object} OWNER TO bob")).0, "42501");
+        assert_eq!(expect_sql_error(&mut client, &format!("SET ROLE bob; ALTER {object} OWNER TO bob")).0, "42501");
         run(&mut client, &format!("ALTER {object} OWNER TO ann"));
         assert_eq!(rows(&mut client, &format!("SELECT owner FROM atoll.{view}")), ["ann"]);
     }
-    assert_eq!(refused(&mut client, "ALTER TOPIC t OWNER TO ann").0, "42809");
-    assert_eq!(refused(&mut client, "ALTER CONSUMER t OWNER TO ann").0, "42704");
+    assert_eq!(expect_sql_error(&mut client, "ALTER TOPIC t OWNER TO ann").0, "42809");
+    assert_eq!(expect_sql_error(&mut client, "ALTER CONSUMER t OWNER TO ann").0, "42704");
     run(&mut client, "ALTER ENDPOINT IF EXISTS GET '/y' OWNER TO ann");
     run(&mut client, "GRANT INSERT ON t TO ann; INSERT INTO e VALUES (1)");
-    becomes(&mut client, "SELECT n FROM t", &["1"]);
+    await_query_result(&mut client, "SELECT n FROM t", &["1"]);
 }
 
 /// Publishes consecutive numbers as events. Returns the acknowledged numbers and those whose outcome is unknown.
 fn produce(server: &dyn Server, from: i64, stop: &AtomicBool) -> (Vec<i64>, Vec<i64>) {
-    let (mut sure, mut unsure) = (vec![], vec![]);
-    let Ok(mut client) = server.connect() else { return (sure, unsure) };
+    let (mut acknowledged, mut in_doubt) = (vec![], vec![]);
+    let Ok(mut client) = server.connect() else { return (acknowledged, in_doubt) };
     for n in (from..).step_by(10) {
         if stop.load(Ordering::Relaxed) {
             break;
         }
         let values: Vec<String> = (n..n + 10).map(|n| format!("({n})")).collect();
         match client.query(&format!("INSERT INTO events VALUES {}", values.join(", "))) {
-            Ok(_) => sure.extend(n..n + 10),
+            Ok(_) => acknowledged.extend(n..n + 10),
             Err(_) => {
-                unsure.extend(n..n + 10);
+                in_doubt.extend(n..n + 10);
                 break;
             }
         }
     }
-    (sure, unsure)
+    (acknowledged, in_doubt)
 }
 
 #[test]
-fn each_event_counts_once_over_crashes_of_everything() {
+fn events_are_processed_exactly_once_across_crashes() {
     let (mut atoll, postgres) = (Atoll::start(), PostgreSql::start());
     let mut mariadb = MariaDb::start(&[]).expect("MariaDB should start");
     let mut client = connect(&atoll);
@@ -263,14 +271,14 @@ fn each_event_counts_once_over_crashes_of_everything() {
     );
     run(&mut client, "CREATE CONSUMER done ON events AS INSERT INTO done SELECT n FROM events");
     let (began, time) = (Instant::now(), budget("ATOLL_EVENTS_SECONDS", 15));
-    let (mut sure, mut unsure, mut round) = (BTreeSet::new(), BTreeSet::new(), 0);
+    let (mut acknowledged, mut in_doubt, mut round) = (BTreeSet::new(), BTreeSet::new(), 0);
     while round < 4 || began.elapsed() < time {
         round += 1;
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let server: &dyn Server = &atoll;
             let producers: Vec<_> = (0..2)
-                .map(|who| (round * 2 + who) * 1_000_000)
+                .map(|producer_index| (round * 2 + producer_index) * 1_000_000)
                 .map(|from| {
                     scope.spawn({
                         let stop = &stop;
@@ -288,9 +296,9 @@ fn each_event_counts_once_over_crashes_of_everything() {
             }
             stop.store(true, Ordering::Relaxed);
             for producer in producers {
-                let (known, unknown) = producer.join().expect("producer thread should not panic");
-                sure.extend(known);
-                unsure.extend(unknown);
+                let (succeeded, unknown) = producer.join().expect("producer thread should not panic");
+                acknowledged.extend(succeeded);
+                in_doubt.extend(unknown);
             }
         });
         if round % 3 == 0 {
@@ -300,28 +308,29 @@ fn each_event_counts_once_over_crashes_of_everything() {
         }
     }
     let mut client = connect(&atoll);
-    becomes(&mut client, "SELECT waiting, rejected FROM atoll.consumers", &["0,0"]);
+    await_query_result(&mut client, "SELECT waiting, rejected FROM atoll.consumers", &["0,0"]);
     let began = Instant::now();
     let (done, distinct) = loop {
         let done: Vec<i64> = rows(&mut client, "SELECT n FROM done").iter().filter_map(|n| n.parse().ok()).collect();
         let distinct: BTreeSet<i64> = done.iter().copied().collect();
         // An external database may not have applied the last commit yet.
-        if sure.is_subset(&distinct) || began.elapsed() > Duration::from_secs(10) {
+        if acknowledged.is_subset(&distinct) || began.elapsed() > Duration::from_secs(10) {
             break (done, distinct);
         }
         std::thread::sleep(Duration::from_millis(50));
     };
     assert_eq!(done.len(), distinct.len(), "events were processed twice");
-    let lost: Vec<_> = sure.difference(&distinct).take(10).collect();
+    let lost: Vec<_> = acknowledged.difference(&distinct).take(10).collect();
     assert!(lost.is_empty(), "lost events: {lost:?}");
-    let invented: Vec<_> = distinct.iter().filter(|n| !sure.contains(n) && !unsure.contains(n)).take(10).collect();
-    assert!(invented.is_empty(), "events that were never sent: {invented:?}");
+    let unexpected: Vec<_> =
+        distinct.iter().filter(|n| !acknowledged.contains(n) && !in_doubt.contains(n)).take(10).collect();
+    assert!(unexpected.is_empty(), "events that were never sent: {unexpected:?}");
     println!("{round} crashes, {} events, all processed after {:?}", done.len(), began.elapsed());
-    assert!(sure.len() > 100, "too few events were acknowledged: {}", sure.len());
+    assert!(acknowledged.len() > 100, "too few events were acknowledged: {}", acknowledged.len());
 }
 
 #[test]
-fn a_refresh_reads_the_fragments_that_have_changed() {
+fn refresh_reads_only_changed_fragments() {
     const READ: &str = "atoll_refresh_fragments_total{outcome=\"read\"}";
     let atoll = Atoll::start();
     let mut client = connect(&atoll);

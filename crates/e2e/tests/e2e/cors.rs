@@ -3,10 +3,10 @@
 //! Invariant: only a listed origin gets CORS headers, and even a listed origin cannot access SQL or the administrative
 //! routes.
 
-use atoll_e2e::asking::{connect, rows, run};
 use atoll_e2e::cluster::Cluster;
-use atoll_e2e::http::{Answer, request};
+use atoll_e2e::http::{HttpResponse, request};
 use atoll_e2e::server::{Atoll, atoll_command};
+use atoll_e2e::sql_helpers::{connect, rows, run};
 use std::net::SocketAddr;
 
 const APP: &str = "https://app.example.com";
@@ -21,14 +21,14 @@ struct Page {
 }
 
 impl Page {
-    fn send(&self, head: &[&str], body: &str) -> Answer {
+    fn send(&self, head: &[&str], body: &str) -> HttpResponse {
         let origin = format!("Origin: {}", self.origin);
         let mut head = head.to_vec();
         head.push(&origin);
         request(self.server, &head, body.as_bytes()).expect("server should respond")
     }
 
-    fn preflight(&self, path: &str) -> Answer {
+    fn preflight(&self, path: &str) -> HttpResponse {
         let line = format!("OPTIONS {path}");
         let headers = "Access-Control-Request-Headers: authorization,content-type,idempotency-key";
         self.send(&[line.as_str(), "Access-Control-Request-Method: POST", headers], "")
@@ -36,20 +36,20 @@ impl Page {
 }
 
 #[track_caller]
-fn assert_readable(response: &Answer, status: u16) {
+fn assert_readable(response: &HttpResponse, status: u16) {
     assert_eq!((response.status, response.header(ALLOW_ORIGIN)), (status, Some(APP)), "{response:?}");
     assert_lists(response, "vary", "origin");
     assert_eq!(response.header("access-control-allow-credentials"), None);
 }
 
 #[track_caller]
-fn assert_lists(response: &Answer, header: &str, item: &str) {
+fn assert_lists(response: &HttpResponse, header: &str, item: &str) {
     let list = response.header(header).unwrap_or_default();
     assert!(list.split(',').any(|listed| listed.trim() == item), "{header}: {list}");
 }
 
 #[test]
-fn it_is_off_by_default() {
+fn cors_is_disabled_by_default() {
     let atoll = Atoll::start();
     run(&mut connect(&atoll), "CREATE ENDPOINT GET '/one' AS SELECT 1");
     let page = Page { server: atoll.http_address(), origin: APP };
@@ -61,7 +61,7 @@ fn it_is_off_by_default() {
 }
 
 #[test]
-fn a_listed_origin_uses_endpoints_but_not_sql() {
+fn listed_origin_can_use_endpoints_but_not_sql() {
     let origins = "http://localhost:5173, HTTPS://App.Example.com:443/";
     let cluster = Cluster::start_with(2, &|_| vec![("ATOLL_CORS_ORIGINS", origins.to_owned())]);
     let mut client = connect(cluster.node(2));
@@ -122,7 +122,7 @@ fn a_listed_origin_uses_endpoints_but_not_sql() {
 }
 
 #[test]
-fn an_invalid_origin_is_a_configuration_error() {
+fn invalid_origin_is_a_configuration_error() {
     let config = |origins: &str| {
         let mut command = atoll_command().expect("atoll binary should be built");
         command.args(["config", "--cors-origins", origins]).output().expect("command should run")

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 const CLIENTS: i64 = 6;
 
-fn rounds(server: &mut dyn Crash, spread: bool, time: Duration, at_least: u32) {
+fn run_crash_rounds(server: &mut dyn Crash, spread: bool, time: Duration, min_rounds: u32) {
     let seed = std::env::var("ATOLL_CRASH_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or_else(Rng::fresh_seed);
     println!("seed {seed}");
     let mut rng = Rng::new(seed);
@@ -24,15 +24,15 @@ fn rounds(server: &mut dyn Crash, spread: bool, time: Duration, at_least: u32) {
     let mut tellers: Vec<Teller> = (0..CLIENTS).map(|n| Teller::new(n, seed)).collect();
     let (began, mut round) = (Instant::now(), 0);
     let mut slowest = Duration::ZERO;
-    while round < at_least || began.elapsed() < time {
+    while round < min_rounds || began.elapsed() < time {
         round += 1;
-        let life = Duration::from_millis(rng.between(30, 900) as u64);
+        let uptime = Duration::from_millis(rng.between(30, 900) as u64);
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
-            let server_now: &dyn Server = &*server;
-            let workers: Vec<_> = tellers.iter_mut().map(|t| scope.spawn(|| t.work(server_now, &stop))).collect();
-            std::thread::sleep(life);
-            kill_while_shared(server_now);
+            let shared_server: &dyn Server = &*server;
+            let workers: Vec<_> = tellers.iter_mut().map(|t| scope.spawn(|| t.work(shared_server, &stop))).collect();
+            std::thread::sleep(uptime);
+            kill_while_shared(shared_server);
             stop.store(true, Ordering::Relaxed);
             for worker in workers {
                 worker.join().expect("client thread should not panic").unwrap_or_else(|e| panic!("round {round}: {e}"));
@@ -43,11 +43,11 @@ fn rounds(server: &mut dyn Crash, spread: bool, time: Duration, at_least: u32) {
         server.start_again().unwrap_or_else(|e| panic!("round {round}: could not restart the server: {e}"));
         slowest = slowest.max(restarting.elapsed());
         let mut client = server.connect().expect("should connect after the restart");
-        let wrong = audit(&mut client, &tellers).unwrap_or_else(|e| panic!("round {round}: {e}"));
-        assert!(wrong.is_empty(), "after {round} crashes:\n{}", wrong.join("\n"));
+        let violations = audit(&mut client, &tellers).unwrap_or_else(|e| panic!("round {round}: {e}"));
+        assert!(violations.is_empty(), "after {round} crashes:\n{}", violations.join("\n"));
     }
     let acknowledged: usize = tellers.iter().map(Teller::acknowledged).sum();
-    let refused: u64 = tellers.iter().map(|t| t.refused).sum();
+    let refused: u64 = tellers.iter().map(|t| t.retries).sum();
     println!("{round} crashes, {acknowledged} transfers acknowledged, {refused} rejected; slowest restart {slowest:?}");
     assert!(
         acknowledged > 20 * round as usize,
@@ -64,18 +64,18 @@ fn kill_while_shared(server: &dyn Server) {
 }
 
 #[test]
-fn postgres_loses_nothing() {
+fn postgres_loses_no_acknowledged_commits() {
     // This run validates the test itself, so a few rounds are enough.
-    rounds(&mut PostgreSql::start(), false, Duration::from_secs(2), 2);
+    run_crash_rounds(&mut PostgreSql::start(), false, Duration::from_secs(2), 2);
 }
 
 #[test]
-fn atoll_loses_nothing() {
-    rounds(&mut Atoll::start(), true, budget("ATOLL_CRASH_SECONDS", 45), 5);
+fn atoll_loses_no_acknowledged_commits() {
+    run_crash_rounds(&mut Atoll::start(), true, budget("ATOLL_CRASH_SECONDS", 45), 5);
 }
 
 #[test]
-fn atoll_keeps_everything_over_a_graceful_restart() {
+fn atoll_preserves_data_across_graceful_restart() {
     let mut atoll = Atoll::start();
     let mut client = atoll.connect().expect("should connect");
     for sql in setup(true, 1) {

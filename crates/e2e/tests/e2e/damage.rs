@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 #[test]
-fn a_second_process_on_the_same_data_is_refused() {
+fn rejects_second_process_on_same_data_directory() {
     let atoll = Atoll::start();
     let output = serve(&atoll.data(), Duration::from_secs(20));
     let text = output.expect("second process should exit");
@@ -58,12 +58,12 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 /// After bits are flipped in a data file, the server either reports an error or returns the original rows. It never
 /// panics or returns wrong rows.
 #[test]
-fn a_damaged_data_directory_is_noticed() {
+fn detects_corrupted_data_directory() {
     const ROWS: i64 = 3000;
     let seed = Rng::fresh_seed();
     println!("seed {seed}");
     let mut rng = Rng::new(seed);
-    let (mut refused, mut intact) = (0, 0);
+    let (mut failed, mut intact) = (0, 0);
     for round in 0..6 {
         let mut atoll = Atoll::start();
         let mut client = atoll.connect().expect("should connect");
@@ -80,36 +80,40 @@ fn a_damaged_data_directory_is_noticed() {
             *byte ^= 0xa5;
         }
         std::fs::write(&file, &bytes).expect("should write the corrupted file");
-        let what = format!("round {round}, byte {at} of {}", file.display());
+        let context = format!("round {round}, byte {at} of {}", file.display());
         if let Err(e) = atoll.restart() {
-            assert!(!e.to_string().contains("panicked"), "{what}: {e}");
-            refused += 1;
+            assert!(!e.to_string().contains("panicked"), "{context}: {e}");
+            failed += 1;
             continue;
         }
-        let answer = atoll.connect().and_then(|mut c| c.query("SELECT id, t FROM precious ORDER BY id"));
-        match answer {
+        let result = atoll.connect().and_then(|mut c| c.query("SELECT id, t FROM precious ORDER BY id"));
+        match result {
             Ok(reply) => {
-                let right = reply.rows.len() as i64 == ROWS
+                let is_correct = reply.rows.len() as i64 == ROWS
                     && (1..).zip(&reply.rows).all(|(id, row)| {
                         row[0].as_deref() == Some(&id.to_string()) && row[1].as_deref() == Some(&format!("row {id}"))
                     });
-                assert!(right, "{what}: query returned wrong data ({} rows) without an error", reply.rows.len());
+                assert!(
+                    is_correct,
+                    "{context}: query returned wrong data ({} rows) without an error",
+                    reply.rows.len()
+                );
                 intact += 1;
             }
             Err(e) => {
-                assert!(e.sqlstate().is_some(), "{what}: {e}");
-                refused += 1;
+                assert!(e.sqlstate().is_some(), "{context}: {e}");
+                failed += 1;
             }
         }
         let log = std::fs::read_to_string(atoll.log()).expect("should read the log");
-        assert!(!log.contains("panicked"), "{what}: the server panicked:\n{}", atoll.log_tail());
+        assert!(!log.contains("panicked"), "{context}: the server panicked:\n{}", atoll.log_tail());
     }
-    println!("{refused} reported an error, {intact} intact");
+    println!("{failed} reported an error, {intact} intact");
 }
 
 /// On a full disk, writes fail with a proper SQLSTATE, reads keep working, and no acknowledged row is lost.
 #[test]
-fn a_full_disk_is_an_error() {
+fn full_disk_returns_error() {
     let Some(mut atoll) = Atoll::start_on_small_disk(192) else {
         println!("not tested: permission denied to mount a small file system");
         return;
@@ -118,19 +122,19 @@ fn a_full_disk_is_an_error() {
     client.query("CREATE TABLE growing (id int PRIMARY KEY, t text)").expect("CREATE TABLE should succeed");
     let mut rng = Rng::new(1);
     let mut acknowledged = 0;
-    let refusal = loop {
+    let error = loop {
         // Random digits keep compression from shrinking the rows to nothing.
         let row = |rng: &mut Rng| (0..64).map(|_| format!("{:016x}", rng.bits())).collect::<String>();
         let values: Vec<String> = (0..500).map(|n| format!("({}, '{}')", acknowledged + n, row(&mut rng))).collect();
         match client.query(&format!("INSERT INTO growing VALUES {}", values.join(", "))) {
             Ok(_) => acknowledged += 500,
-            Err(refusal) => break refusal,
+            Err(error) => break error,
         }
         assert!(acknowledged < 1_000_000, "the disk did not fill up");
     };
-    println!("after {acknowledged} rows: {refusal}");
-    let sqlstate = refusal.sqlstate().unwrap_or_default();
-    assert!(sqlstate == "53100" || sqlstate == "58030", "expected a disk-full or I/O error: {refusal}");
+    println!("after {acknowledged} rows: {error}");
+    let sqlstate = error.sqlstate().unwrap_or_default();
+    assert!(sqlstate == "53100" || sqlstate == "58030", "expected a disk-full or I/O error: {error}");
     assert!(atoll.is_running(), "the server exited: {}", atoll.log_tail());
     let count = |client: &mut Client| -> i64 {
         let reply = client.query("SELECT count(*) FROM growing").expect("reads should keep working");

@@ -17,7 +17,7 @@ fn permissions(path: &Path) -> Vec<(PathBuf, u32)> {
 }
 
 /// Returns true if the current umask makes new files world-readable. Otherwise the test would pass trivially.
-fn is_tested() -> bool {
+fn umask_allows_world_read() -> bool {
     let directory = tempfile::tempdir().expect("should create a temporary directory");
     let usual = directory.path().join("usual");
     fs::create_dir(&usual).expect("should create a directory");
@@ -36,8 +36,8 @@ fn warnings(atoll: &Atoll) -> Vec<String> {
 }
 
 #[test]
-fn only_the_owner_can_read_what_the_server_writes() {
-    if !is_tested() {
+fn only_owner_can_read_server_files() {
+    if !umask_allows_world_read() {
         return;
     }
     let mut atoll = Atoll::start();
@@ -47,8 +47,8 @@ fn only_the_owner_can_read_what_the_server_writes() {
         "CREATE TABLE many (id int PRIMARY KEY, t text)",
         "INSERT INTO many SELECT g, 'row ' || g FROM generate_series(1, 50000) g",
     ];
-    for again in [false, true] {
-        if again {
+    for restart in [false, true] {
+        if restart {
             atoll.terminate().and_then(|()| atoll.restart()).expect("server should restart");
         } else {
             let mut client = atoll.connect().expect("should connect");
@@ -71,7 +71,7 @@ fn only_the_owner_can_read_what_the_server_writes() {
 }
 
 #[test]
-fn a_data_directory_that_others_can_read_is_warned_of() {
+fn warns_if_data_directory_is_readable_by_others() {
     let mut atoll = Atoll::start();
     atoll.terminate().expect("server should stop on SIGTERM");
     fs::set_permissions(atoll.data(), fs::Permissions::from_mode(0o755)).expect("should change the permissions");

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 const NODES: usize = 3;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node of the demo cluster, parsed from the demo's output.
 #[derive(Debug)]
@@ -42,29 +42,29 @@ impl Demo {
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).process_group(0);
         let mut demo = Demo { process: command.spawn()?, nodes: vec![], directory };
         let began = Instant::now();
-        while !demo.said().contains("Ctrl-C stops it") {
-            if began.elapsed() > PATIENCE || demo.process.try_wait()?.is_some() {
-                return Err(format!("the demo is not ready:\n{}", demo.said()).into());
+        while !demo.output().contains("Ctrl-C stops it") {
+            if began.elapsed() > TIMEOUT || demo.process.try_wait()?.is_some() {
+                return Err(format!("the demo is not ready:\n{}", demo.output()).into());
             }
             std::thread::sleep(Duration::from_millis(50));
         }
-        demo.nodes = demo.said().lines().filter_map(named).collect();
-        assert_eq!(demo.nodes.len(), NODES, "{}", demo.said());
+        demo.nodes = demo.output().lines().filter_map(parse_node_line).collect();
+        assert_eq!(demo.nodes.len(), NODES, "{}", demo.output());
         Ok(demo)
     }
 
     /// Returns the output of the demo and its nodes so far.
-    fn said(&self) -> String {
+    fn output(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(self.directory.path().join("output")).unwrap_or_default()).into_owned()
     }
 
-    fn ended(&mut self) -> Result<ExitStatus, Box<dyn std::error::Error>> {
+    fn wait_for_exit(&mut self) -> Result<ExitStatus, Box<dyn std::error::Error>> {
         let began = Instant::now();
         loop {
             match self.process.try_wait()? {
                 Some(status) => return Ok(status),
-                None if began.elapsed() > PATIENCE => {
-                    return Err(format!("the demo did not exit:\n{}", self.said()).into());
+                None if began.elapsed() > TIMEOUT => {
+                    return Err(format!("the demo did not exit:\n{}", self.output()).into());
                 }
                 None => std::thread::sleep(Duration::from_millis(20)),
             }
@@ -81,46 +81,47 @@ impl Drop for Demo {
 }
 
 /// Sends a signal to a process, or to a process group if the ID has a leading minus sign.
-fn signal(signal: &str, whom: &str) -> io::Result<ExitStatus> {
-    Command::new("kill").args([signal, "--", whom]).stderr(Stdio::null()).status()
+fn signal(signal: &str, target: &str) -> io::Result<ExitStatus> {
+    Command::new("kill").args([signal, "--", target]).stderr(Stdio::null()).status()
 }
 
 /// Parses a line such as `node 2, process 4711: psql -h 127.0.0.1 -p 5002 -U atoll atoll`.
-fn named(line: &str) -> Option<Node> {
+fn parse_node_line(line: &str) -> Option<Node> {
     let (process, rest) = line.trim().strip_prefix("node ")?.split_once(", process ")?.1.split_once(": psql -h ")?;
     let (host, port) = rest.split_once(" -U ")?.0.split_once(" -p ")?;
     Some(Node { process: process.parse().ok()?, sql: format!("{host}:{port}").parse().ok()? })
 }
 
 /// Runs each of the demo's queries on `node` and returns their rows.
-fn ask(node: &Node) -> Result<Vec<Vec<Row>>, Error> {
+fn run_queries(node: &Node) -> Result<Vec<Vec<Row>>, Error> {
     let queries = std::fs::read_to_string(repository().join("examples/news/queries.sql"))?;
     let mut client = Client::connect(node.sql, "atoll", "atoll")?;
     let queries = queries.split(";\n").filter(|query| query.contains("SELECT"));
     queries.map(|query| client.query(query).map(|reply| reply.rows)).collect()
 }
 
-/// Like `ask`, but retries the transient errors that occur during failover.
-fn ask_again(node: &Node) -> Result<Vec<Vec<Row>>, Error> {
+/// Like `run_queries`, but retries the transient errors that occur during failover.
+fn run_queries_with_retry(node: &Node) -> Result<Vec<Vec<Row>>, Error> {
     let began = Instant::now();
     loop {
-        match ask(node) {
-            Err(error) if matches!(error.sqlstate(), Some("57R01" | "40001")) && began.elapsed() < PATIENCE => {}
+        match run_queries(node) {
+            Err(error) if matches!(error.sqlstate(), Some("57R01" | "40001")) && began.elapsed() < TIMEOUT => {}
             outcome => return outcome,
         }
     }
 }
 
 #[test]
-fn any_node_of_the_demo_may_die() -> TestResult {
+fn demo_survives_loss_of_any_node() -> TestResult {
     for victim in 0..NODES {
         let demo = Demo::start()?;
-        assert!(demo.said().contains("even after one of them has failed"), "{}", demo.said());
-        let before = ask(&demo.nodes[victim])?;
+        assert!(demo.output().contains("even after one of them has failed"), "{}", demo.output());
+        let before = run_queries(&demo.nodes[victim])?;
         assert!(before.len() == 8 && before.iter().all(|rows| !rows.is_empty()), "{before:?}");
         signal("-KILL", &demo.nodes[victim].process.to_string())?;
         for (at, node) in demo.nodes.iter().enumerate().filter(|(at, _)| *at != victim) {
-            let after = ask_again(node).map_err(|e| format!("node {} without node {}: {e}", at + 1, victim + 1))?;
+            let after = run_queries_with_retry(node)
+                .map_err(|e| format!("node {} without node {}: {e}", at + 1, victim + 1))?;
             assert_eq!(after, before, "node {} without node {}", at + 1, victim + 1);
             // Writes keep working too.
             Client::connect(node.sql, "atoll", "atoll")?.query("UPDATE users SET grade = 'x'")?;
@@ -152,30 +153,33 @@ fn replicas_of_new_tables_are_on_different_nodes() -> TestResult {
 }
 
 #[test]
-fn an_orderly_stop_is_no_trouble() -> TestResult {
+fn clean_shutdown_logs_no_warnings() -> TestResult {
     // Three cases: Ctrl-C signals all processes, a service manager signals only the demo, or one node is stopped first.
-    for (name, is_typed, first) in [("Ctrl-C", true, None), ("SIGTERM", false, None), ("a node first", false, Some(1))]
+    for (name, is_ctrl_c, first) in [("Ctrl-C", true, None), ("SIGTERM", false, None), ("a node first", false, Some(1))]
     {
         let mut demo = Demo::start()?;
-        let before = demo.said().len();
+        let before = demo.output().len();
         if let Some(node) = first {
             signal("-TERM", &demo.nodes[node].process.to_string())?;
             // Query the remaining nodes so that they notice the stopped node.
-            let left: Vec<&Node> =
+            let remaining: Vec<&Node> =
                 demo.nodes.iter().enumerate().filter(|(at, _)| *at != node).map(|(_, n)| n).collect();
-            for node in &left {
-                ask(node)?;
+            for node in &remaining {
+                run_queries(node)?;
             }
         }
-        let demo_itself = demo.process.id();
-        if is_typed {
-            signal("-INT", &format!("-{demo_itself}"))?;
+        let demo_pid = demo.process.id();
+        if is_ctrl_c {
+            signal("-INT", &format!("-{demo_pid}"))?;
         } else {
-            signal("-TERM", &demo_itself.to_string())?;
+            signal("-TERM", &demo_pid.to_string())?;
         }
-        let status = demo.ended()?;
-        let said = demo.said().split_off(before);
-        assert!(status.success() && !said.contains("WARN") && !said.contains("ERROR"), "{name}: {status}\n{said}");
+        let status = demo.wait_for_exit()?;
+        let output = demo.output().split_off(before);
+        assert!(
+            status.success() && !output.contains("WARN") && !output.contains("ERROR"),
+            "{name}: {status}\n{output}"
+        );
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 //! The scripts in `tests/deployment` run the deployments' commands as processes in Linux namespaces, without a
 //! container engine. If the current user cannot create namespaces, a script prints `SKIPPED` and succeeds.
 
-use crate::clients::environment;
+use crate::clients::test_env_dir;
 use atoll_e2e::repository;
 use atoll_e2e::server::atoll_command;
 use std::io;
@@ -11,7 +11,7 @@ use std::process::Command;
 
 fn run(script: &str) -> io::Result<()> {
     let (atoll, directory) = (atoll_command()?, tempfile::tempdir()?);
-    let python = environment().join("venv/bin/python");
+    let python = test_env_dir().join("venv/bin/python");
     let output = Command::new(&python)
         .arg("-B")
         .arg(repository().join("tests/deployment").join(script))
@@ -27,7 +27,7 @@ fn run(script: &str) -> io::Result<()> {
 }
 
 #[test]
-fn compose_keeps_one_cluster_over_new_addresses_and_a_lost_volume() -> io::Result<()> {
+fn compose_cluster_survives_new_addresses_and_lost_volume() -> io::Result<()> {
     run("compose_test.py")
 }
 

@@ -12,35 +12,38 @@ use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use std::time::{Duration, Instant};
 
 /// A family of generated programs.
-struct Programs {
+struct ProgramFamily {
     /// Generates the program for a seed.
-    of: fn(u64) -> Program,
+    generate: fn(u64) -> Program,
     /// At most one in this many statements may be rejected as unsupported.
-    refused: usize,
+    unsupported_one_in: usize,
     /// The first seed and the number of programs in a default run.
     fixed: (u64, usize),
     /// The number of programs when `ATOLL_TEST_THOROUGH` is set.
     thorough: usize,
 }
 
-const OF_EVERYTHING: Programs = Programs { of: Program::new, refused: 50, fixed: (1, 20), thorough: 60 };
+const GENERAL_PROGRAMS: ProgramFamily =
+    ProgramFamily { generate: Program::new, unsupported_one_in: 50, fixed: (1, 20), thorough: 60 };
 
-const OF_REPETITIONS: Programs = Programs { of: Program::of_repetitions, refused: 50, fixed: (1, 15), thorough: 40 };
+const REPEATED_QUERY_PROGRAMS: ProgramFamily =
+    ProgramFamily { generate: Program::with_repeated_queries, unsupported_one_in: 50, fixed: (1, 15), thorough: 40 };
 
-const OF_NAMES: Programs = Programs { of: Program::of_names, refused: 30, fixed: (14, 5), thorough: 5 };
+const NAME_RESOLUTION_PROGRAMS: ProgramFamily =
+    ProgramFamily { generate: Program::name_resolution, unsupported_one_in: 30, fixed: (14, 5), thorough: 5 };
 
 /// Environment variables that switch from fixed to random seeds.
-const TIMES: [&str; 3] = ["ATOLL_DIFF_SECONDS", "ATOLL_DIFF_SITES_SECONDS", "ATOLL_DIFF_SELF_SECONDS"];
+const TIME_BUDGET_VARIABLES: [&str; 3] = ["ATOLL_DIFF_SECONDS", "ATOLL_DIFF_SITES_SECONDS", "ATOLL_DIFF_SELF_SECONDS"];
 
-fn compare(pair: Pair, programs: &Programs, test: &str, time: Duration) -> Tally {
-    let given: Option<u64> = std::env::var("ATOLL_DIFF_SEED").ok().and_then(|s| s.parse().ok());
-    let explores = TIMES.iter().any(|name| std::env::var_os(name).is_some());
+fn compare(pair: Pair, programs: &ProgramFamily, test: &str, time: Duration) -> Tally {
+    let explicit_seed: Option<u64> = std::env::var("ATOLL_DIFF_SEED").ok().and_then(|s| s.parse().ok());
+    let explores = TIME_BUDGET_VARIABLES.iter().any(|name| std::env::var_os(name).is_some());
     let wanted = if atoll_e2e::is_thorough() { programs.thorough } else { programs.fixed.1 };
-    let fixed = Some((programs.fixed.0, wanted)).filter(|_| given.is_none() && !explores);
-    let first = given.or(fixed.map(|(first, _)| first)).unwrap_or_else(Rng::fresh_seed);
+    let fixed = Some((programs.fixed.0, wanted)).filter(|_| explicit_seed.is_none() && !explores);
+    let first = explicit_seed.or(fixed.map(|(first, _)| first)).unwrap_or_else(Rng::fresh_seed);
     let (began, mut tally, mut count) = (Instant::now(), Tally::default(), 0);
     for seed in first.. {
-        let program = (programs.of)(seed);
+        let program = (programs.generate)(seed);
         match pair.run(&program) {
             Ok(one) => tally.add(one),
             Err(difference) => {
@@ -54,7 +57,7 @@ fn compare(pair: Pair, programs: &Programs, test: &str, time: Duration) -> Tally
             }
         }
         count += 1;
-        if given.is_some() || fixed.map_or(began.elapsed() > time, |(_, programs)| count >= programs) {
+        if explicit_seed.is_some() || fixed.map_or(began.elapsed() > time, |(_, programs)| count >= programs) {
             break;
         }
     }
@@ -74,7 +77,7 @@ fn postgres_equals_itself() {
             .expect("ALTER DATABASE should succeed");
     }
     let pair = Pair { original: &a, tested: &b, dialect: Dialect::PostgreSql };
-    for programs in [OF_EVERYTHING, OF_NAMES] {
+    for programs in [GENERAL_PROGRAMS, NAME_RESOLUTION_PROGRAMS] {
         let tally = compare(pair, &programs, "postgres_equals_itself", budget("ATOLL_DIFF_SELF_SECONDS", 5));
         assert!(tally.failed * 3 < tally.same, "most statements fail: {tally:?}");
     }
@@ -82,11 +85,11 @@ fn postgres_equals_itself() {
 
 /// Compares PostgreSQL with an Atoll server that has three sites. Each element of `sites` is the part of a CREATE SITE
 /// statement after the name.
-fn over(sites: [String; 3], programs: &Programs, test: &str, time: Duration) {
-    over_sites_of(&Atoll::start(), sites, programs, test, time);
+fn compare_over_sites(sites: [String; 3], programs: &ProgramFamily, test: &str, time: Duration) {
+    compare_on_server(&Atoll::start(), sites, programs, test, time);
 }
 
-fn over_sites_of(atoll: &Atoll, sites: [String; 3], programs: &Programs, test: &str, time: Duration) {
+fn compare_on_server(atoll: &Atoll, sites: [String; 3], programs: &ProgramFamily, test: &str, time: Duration) {
     let postgres = PostgreSql::start();
     let mut client = atoll.connect().expect("should connect");
     for (n, site) in (1..).zip(sites) {
@@ -95,7 +98,7 @@ fn over_sites_of(atoll: &Atoll, sites: [String; 3], programs: &Programs, test: &
     let pair = Pair { original: &postgres, tested: atoll, dialect: Dialect::Atoll };
     let tally = compare(pair, programs, test, time);
     assert!(
-        tally.unsupported * programs.refused < tally.same,
+        tally.unsupported * programs.unsupported_one_in < tally.same,
         "too many statements were rejected as unsupported: {tally:?}"
     );
 }
@@ -119,28 +122,38 @@ fn mariadb_database(server: &mut MariaDb) -> String {
 }
 
 /// Returns the time budget for each test with external databases.
-fn servers_time() -> Duration {
+fn external_sites_budget() -> Duration {
     budget("ATOLL_DIFF_SITES_SECONDS", 20)
 }
 
 #[test]
 fn atoll_equals_postgres() {
-    over([(); 3].map(|()| embedded()), &OF_EVERYTHING, "atoll_equals_postgres", budget("ATOLL_DIFF_SECONDS", 60));
+    compare_over_sites(
+        [(); 3].map(|()| embedded()),
+        &GENERAL_PROGRAMS,
+        "atoll_equals_postgres",
+        budget("ATOLL_DIFF_SECONDS", 60),
+    );
 }
 
 #[test]
-fn names_mean_the_same() {
-    over([(); 3].map(|()| embedded()), &OF_NAMES, "name_resolution_matches_postgres", budget("ATOLL_DIFF_SECONDS", 20));
+fn name_resolution_matches_postgres() {
+    compare_over_sites(
+        [(); 3].map(|()| embedded()),
+        &NAME_RESOLUTION_PROGRAMS,
+        "name_resolution_matches_postgres",
+        budget("ATOLL_DIFF_SECONDS", 20),
+    );
 }
 
 #[test]
 fn over_postgresql_servers() {
     let (mut one, mut two) = (PostgreSql::start(), PostgreSql::start());
-    over(
+    compare_over_sites(
         [database(&mut one), database(&mut two), database(&mut one)],
-        &OF_EVERYTHING,
+        &GENERAL_PROGRAMS,
         "over_postgresql_servers",
-        servers_time(),
+        external_sites_budget(),
     );
 }
 
@@ -148,46 +161,51 @@ fn over_postgresql_servers() {
 fn over_mariadb_servers() {
     let (mut one, mut two) = (mariadb(), mariadb());
     let sites = [mariadb_database(&mut one), mariadb_database(&mut two), mariadb_database(&mut one)];
-    over(sites, &OF_EVERYTHING, "over_mariadb_servers", servers_time());
+    compare_over_sites(sites, &GENERAL_PROGRAMS, "over_mariadb_servers", external_sites_budget());
 }
 
 #[test]
-fn over_an_engine_of_each_kind() {
+fn over_mixed_engines() {
     let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
     let sites = [database(&mut postgres), mariadb_database(&mut mariadb), embedded()];
-    over(sites, &OF_EVERYTHING, "over_mixed_engines", servers_time());
+    compare_over_sites(sites, &GENERAL_PROGRAMS, "over_mixed_engines", external_sites_budget());
 }
 
 #[test]
-fn names_mean_the_same_over_an_engine_of_each_kind() {
+fn name_resolution_matches_over_mixed_engines() {
     let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
     let sites = [database(&mut postgres), mariadb_database(&mut mariadb), embedded()];
-    over(sites, &OF_NAMES, "name_resolution_matches_over_mixed_engines", servers_time());
+    compare_over_sites(
+        sites,
+        &NAME_RESOLUTION_PROGRAMS,
+        "name_resolution_matches_over_mixed_engines",
+        external_sites_budget(),
+    );
 }
 
 /// More than one in this many cache lookups must be a hit.
-const HITS: u64 = 5;
+const MAX_LOOKUPS_PER_HIT: u64 = 5;
 
-fn answers_that_are_kept(sites: [String; 3], test: &str) {
+fn check_result_cache(sites: [String; 3], test: &str) {
     let atoll = Atoll::start().with_setting("SET atoll.cache_ttl = '10min'");
-    over_sites_of(&atoll, sites, &OF_REPETITIONS, test, servers_time());
-    let found = atoll.connect().and_then(|mut client| client.query("SELECT hits, misses FROM atoll.cache"));
-    let found = found.expect("atoll.cache should be readable");
+    compare_on_server(&atoll, sites, &REPEATED_QUERY_PROGRAMS, test, external_sites_budget());
+    let stats = atoll.connect().and_then(|mut client| client.query("SELECT hits, misses FROM atoll.cache"));
+    let stats = stats.expect("atoll.cache should be readable");
     let number =
-        |at: usize| found.rows[0][at].as_deref().and_then(|n| n.parse::<u64>().ok()).expect("value should be a number");
+        |at: usize| stats.rows[0][at].as_deref().and_then(|n| n.parse::<u64>().ok()).expect("value should be a number");
     let (hits, misses) = (number(0), number(1));
     println!("{hits} hits, {misses} misses");
-    assert!(hits > (hits + misses) / HITS, "cache hit rate is too low: {hits} hits, {misses} misses");
+    assert!(hits > (hits + misses) / MAX_LOOKUPS_PER_HIT, "cache hit rate is too low: {hits} hits, {misses} misses");
 }
 
 #[test]
-fn answers_that_are_kept_are_right() {
-    answers_that_are_kept([(); 3].map(|()| embedded()), "cached_results_are_correct");
+fn cached_results_are_correct() {
+    check_result_cache([(); 3].map(|()| embedded()), "cached_results_are_correct");
 }
 
 #[test]
-fn answers_that_are_kept_of_an_engine_of_each_kind_are_right() {
+fn cached_results_are_correct_over_mixed_engines() {
     let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
     let sites = [database(&mut postgres), mariadb_database(&mut mariadb), embedded()];
-    answers_that_are_kept(sites, "cached_results_are_correct_over_mixed_engines");
+    check_result_cache(sites, "cached_results_are_correct_over_mixed_engines");
 }

@@ -11,21 +11,24 @@ use std::fs;
 
 enum Part {
     Sql(String),
-    Answer(Vec<String>),
-    Refusal { statement: String, sqlstate: String },
+    ExpectedRows(Vec<String>),
+    ExpectedError { statement: String, sqlstate: String },
 }
 
 /// Returns the checkable parts of a document with their line numbers.
 fn parts(text: &str) -> Vec<(usize, Part)> {
     let mut parts = vec![];
     let mut lines = text.lines().enumerate();
-    let mut answers = false;
+    let mut follows_sql = false;
     while let Some((at, line)) = lines.next() {
         let mut block = || lines.by_ref().map(|(_, line)| line).take_while(|line| *line != "```").collect::<Vec<_>>();
         match line {
             "```sql" => parts.push((at + 1, Part::Sql(block().join("\n")))),
-            "```text" if answers => {
-                parts.push((at + 1, Part::Answer(block().iter().map(|line| line.trim_end().to_string()).collect())));
+            "```text" if follows_sql => {
+                parts.push((
+                    at + 1,
+                    Part::ExpectedRows(block().iter().map(|line| line.trim_end().to_string()).collect()),
+                ));
             }
             _ if line.starts_with("```") => drop(block()),
             _ => {
@@ -35,12 +38,12 @@ fn parts(text: &str) -> Vec<(usize, Part)> {
                     && sqlstate.len() == 5
                     && sqlstate.bytes().all(|b| b.is_ascii_uppercase() || b.is_ascii_digit())
                 {
-                    let refusal = Part::Refusal { statement: statement.into(), sqlstate: sqlstate.into() };
-                    parts.push((at + 1, refusal));
+                    let expected_error = Part::ExpectedError { statement: statement.into(), sqlstate: sqlstate.into() };
+                    parts.push((at + 1, expected_error));
                 }
             }
         }
-        answers = line == "```sql";
+        follows_sql = line == "```sql";
     }
     parts
 }
@@ -63,29 +66,29 @@ fn check(name: &str) -> usize {
     let text = fs::read_to_string(&path).unwrap_or_else(|e| panic!("{path}: {e}"));
     let atoll = Atoll::start();
     let mut client = atoll.connect().expect("should connect");
-    let (mut wrong, mut rows) = (vec![], vec![]);
+    let (mut mismatches, mut rows) = (vec![], vec![]);
     let parts = parts(&text);
     for (line, part) in &parts {
         match part {
             Part::Sql(sql) if sql.contains("://") => {
-                wrong.push(format!("{name}:{line}: example refers to an external service"))
+                mismatches.push(format!("{name}:{line}: example refers to an external service"))
             }
             Part::Sql(sql) => match run(&mut client, sql) {
                 Ok(found) => rows = found,
-                Err(error) => wrong.push(format!("{name}:{line}: {error}")),
+                Err(error) => mismatches.push(format!("{name}:{line}: {error}")),
             },
-            Part::Answer(expected) if *expected != rows => {
-                wrong.push(format!("{name}:{line}: the actual result is\n{}", rows.join("\n")));
+            Part::ExpectedRows(expected) if *expected != rows => {
+                mismatches.push(format!("{name}:{line}: the actual result is\n{}", rows.join("\n")));
             }
-            Part::Answer(_) => {}
-            Part::Refusal { statement, sqlstate } => match client.query(statement) {
+            Part::ExpectedRows(_) => {}
+            Part::ExpectedError { statement, sqlstate } => match client.query(statement) {
                 Err(error) if error.sqlstate() == Some(sqlstate) => {}
-                Err(error) => wrong.push(format!("{name}:{line}: {statement}: expected {sqlstate}, got {error}")),
-                Ok(_) => wrong.push(format!("{name}:{line}: {statement}: expected an error")),
+                Err(error) => mismatches.push(format!("{name}:{line}: {statement}: expected {sqlstate}, got {error}")),
+                Ok(_) => mismatches.push(format!("{name}:{line}: {statement}: expected an error")),
             },
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
     parts.len()
 }
 

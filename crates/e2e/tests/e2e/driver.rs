@@ -3,21 +3,22 @@
 
 use atoll_client::tokio_postgres::{Config, NoTls};
 use atoll_client::{Client, Error, Key, Options};
-use atoll_e2e::asking::{becomes, connect, refused, rows, run};
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::forwarder::Forwarder;
 use atoll_e2e::server::Server as _;
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use std::time::Duration;
 
-type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+type TestResult<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Returns a client that connects to each node through a forwarder that can break the connection.
-async fn client_of(cluster: &Cluster) -> Outcome<(Client, Vec<Forwarder>)> {
-    let ways = (1..=3).map(|id| Forwarder::to(cluster.node(id).address())).collect::<Result<Vec<_>, _>>()?;
-    let configs = ways.iter().map(|way| format!("postgres://atoll@{}/atoll", way.address()).parse::<Config>());
+async fn connect_through_forwarders(cluster: &Cluster) -> TestResult<(Client, Vec<Forwarder>)> {
+    let forwarders = (1..=3).map(|id| Forwarder::to(cluster.node(id).address())).collect::<Result<Vec<_>, _>>()?;
+    let configs =
+        forwarders.iter().map(|forwarder| format!("postgres://atoll@{}/atoll", forwarder.address()).parse::<Config>());
     let configs = configs.collect::<Result<Vec<_>, _>>()?;
     let options = Options { attempt_timeout: Duration::from_secs(8), ..Options::default() };
-    Ok((Client::connect(configs, NoTls, options).await?, ways))
+    Ok((Client::connect(configs, NoTls, options).await?, forwarders))
 }
 
 fn key(table: &str, id: i32) -> Key {
@@ -25,7 +26,7 @@ fn key(table: &str, id: i32) -> Key {
 }
 
 #[test]
-fn a_node_says_that_it_is_not_the_owner() {
+fn node_reports_that_it_is_not_the_owner() {
     let cluster = Cluster::start_with(2, &|node| vec![("ATOLL_STATISTICS", (node.id == 1).to_string())]);
     let tables = "CREATE TABLE at1 (id int PRIMARY KEY) WITH (fragments = 1, sites = 'main');
                   CREATE TABLE at2 (id int PRIMARY KEY) WITH (fragments = 1, sites = 'node2');
@@ -40,13 +41,13 @@ fn a_node_says_that_it_is_not_the_owner() {
             "SELECT count(*) FROM t",
             "DELETE FROM t WHERE id = 0",
         ] {
-            let of = |table: &str| sql.replace(" t", &format!(" {table}"));
-            let (sqlstate, message) = refused(&mut client, &of(other));
+            let for_table = |table: &str| sql.replace(" t", &format!(" {table}"));
+            let (sqlstate, message) = expect_sql_error(&mut client, &for_table(other));
             assert!(sqlstate == "55R01" && message.contains(&format!("on node {}", 3 - node)), "{sql}: {message}");
-            run(&mut client, &of(own));
-            run(&mut client, &of("at_both"));
+            run(&mut client, &for_table(own));
+            run(&mut client, &for_table("at_both"));
         }
-        refused(&mut client, &format!("INSERT INTO {other} VALUES (1)"));
+        expect_sql_error(&mut client, &format!("INSERT INTO {other} VALUES (1)"));
         run(&mut client, "SET atoll.forwarding = notice");
         assert_eq!(
             rows(&mut client, &format!("SELECT count(*) FROM {other}")),
@@ -57,12 +58,12 @@ fn a_node_says_that_it_is_not_the_owner() {
 }
 
 #[tokio::test]
-async fn it_goes_where_rows_lie() -> Outcome {
+async fn routes_statements_to_owning_node() -> TestResult {
     let cluster = Cluster::start(3);
     let mut admin = connect(&cluster);
     run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY, v text) WITH (fragments = 6)");
     run(&mut admin, "CREATE TABLE copied (id int PRIMARY KEY) WITH (sites = 'node2, node3', replication = 'all')");
-    let (mut client, ways) = client_of(&cluster).await?;
+    let (mut client, forwarders) = connect_through_forwarders(&cluster).await?;
     // Spawning checks that the client's futures are `Send`.
     let mut client = tokio::spawn(async move {
         for id in 0..30 {
@@ -92,8 +93,8 @@ async fn it_goes_where_rows_lie() -> Outcome {
     }
     assert_eq!(client.owners(&seven).await?, [node]);
 
-    let owner = &ways[usize::from(node) - 1];
-    owner.end_one_at("lost", true);
+    let owner = &forwarders[usize::from(node) - 1];
+    owner.close_next_at("lost", true);
     let append = "UPDATE t SET v = v || $1 WHERE id = 7";
     let unknown = client.write(&seven, append, &[&"lost"]).await;
     assert!(matches!(unknown, Err(Error::Unknown(_))) && client.statistics().retries == 0, "{unknown:?}");
@@ -108,17 +109,17 @@ async fn it_goes_where_rows_lie() -> Outcome {
 }
 
 #[tokio::test]
-async fn a_write_is_not_taken_for_one_to_a_leaderless_table() -> Outcome {
+async fn rejects_leaderless_write_after_table_is_recreated() -> TestResult {
     const ADD: &str = "UPDATE t SET n = n + 1";
     let cluster = Cluster::start(3);
     let mut admin = connect(&cluster);
     run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY, n int) WITH (replicas = 3, replication = 'leaderless')");
-    let ((mut client, _ways), one) = (client_of(&cluster).await?, key("t", 1));
+    let ((mut client, _forwarders), one) = (connect_through_forwarders(&cluster).await?, key("t", 1));
     client.write(&one, "INSERT INTO t VALUES (1, 0)", &[]).await?;
     run(&mut admin, "DROP TABLE t");
     run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0)");
-    let refused = client.write(&one, ADD, &[]).await;
-    assert_eq!(refused.as_ref().err().and_then(Error::sqlstate), Some("0A000"), "{refused:?}");
+    let result = client.write(&one, ADD, &[]).await;
+    assert_eq!(result.as_ref().err().and_then(Error::sqlstate), Some("0A000"), "{result:?}");
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert_eq!(client.write(&one, ADD, &[]).await?.count, Some(1));
     assert_eq!(rows(&mut admin, "SELECT n FROM t"), ["1"]);
@@ -126,12 +127,12 @@ async fn a_write_is_not_taken_for_one_to_a_leaderless_table() -> Outcome {
 }
 
 #[tokio::test]
-async fn increments_count_once_while_answers_are_lost_and_a_node_dies() -> Outcome {
+async fn increments_apply_once_despite_lost_responses_and_node_crash() -> TestResult {
     let mut cluster = Cluster::start(3);
     let table = "CREATE TABLE t (id int PRIMARY KEY, n counter, note text)
                  WITH (fragments = 1, replicas = 3, replication = 'leaderless', conflict = 'crdt', write_quorum = 2)";
     run(&mut connect(&cluster), table);
-    let ((mut client, ways), one) = (client_of(&cluster).await?, key("t", 1));
+    let ((mut client, forwarders), one) = (connect_through_forwarders(&cluster).await?, key("t", 1));
     let inserted = client.write(&one, "INSERT INTO t VALUES (1, 0, '')", &[]).await?;
     assert!(inserted.achieved.is_some_and(|achieved| achieved.natural >= 2), "{inserted:?}");
     let first = usize::from(client.owners(&one).await?[0]);
@@ -141,19 +142,19 @@ async fn increments_count_once_while_answers_are_lost_and_a_node_dies() -> Outco
     for n in 1..=60 {
         let note = if n % 10 == 5 { "lose" } else { "keep" };
         if n % 10 == 5 {
-            ways.iter().for_each(|way| way.end_one_at("lose", n % 20 == 5));
+            forwarders.iter().for_each(|forwarder| forwarder.close_next_at("lose", n % 20 == 5));
         }
         if n == 58 {
             cluster.kill(first);
         }
         client.write(&one, "UPDATE t SET n = n + 1, note = $1 WHERE id = 1", &[&note]).await?;
-        ways.iter().for_each(Forwarder::spare);
+        forwarders.iter().for_each(Forwarder::cancel_close_trigger);
         assert!(count(&mut client).await? >= n, "a session should read its own writes on every node");
     }
     assert!(client.statistics().retries >= 6, "{:?}", client.statistics());
-    becomes(&mut connect(&cluster), "SELECT n FROM t", &["60"]);
+    await_query_result(&mut connect(&cluster), "SELECT n FROM t", &["60"]);
 
-    let (mut other, _ways) = client_of(&cluster).await?;
+    let (mut other, _forwarders) = connect_through_forwarders(&cluster).await?;
     other.follow(client.session_clock()).await?;
     assert_eq!(count(&mut other).await?, 60);
     assert_eq!(other.follow("nonsense").await.as_ref().err().and_then(Error::sqlstate), Some("22023"));

@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 /// The time limit for a script. After it, the script is terminated and stops its servers.
-const SECONDS: &str = "180";
+const TIMEOUT_SECONDS: &str = "180";
 
 /// Runs a command and returns its exit code and combined output.
 fn output(command: &mut Command) -> (Option<i32>, String) {
@@ -25,7 +25,7 @@ fn run(example: &str, arguments: &[&str]) -> String {
     let atoll = atoll_command().expect("atoll binary should be built");
     let elsewhere = tempfile::tempdir().expect("should create a temporary directory");
     let mut command = Command::new("timeout");
-    command.args(["--kill-after=30", SECONDS]).arg(repository().join("examples").join(example).join("run"));
+    command.args(["--kill-after=30", TIMEOUT_SECONDS]).arg(repository().join("examples").join(example).join("run"));
     command.args(arguments).env("ATOLL", atoll.get_program()).current_dir(elsewhere.path());
     let (status, text) = output(&mut command);
     assert_eq!(status, Some(0), "{text}");
@@ -44,10 +44,10 @@ fn assert_lines(text: &str, lines: &[&str]) {
 #[test]
 fn news_on_two_postgresql_servers() {
     let text = run("news", &["--scale", "0.002"]);
-    for made in
+    for expected in
         ["beijing        external database, engine postgres", "hongkong       external database, engine postgres"]
     {
-        assert!(text.contains(made), "{made:?} is missing:\n{text}");
+        assert!(text.contains(expected), "{expected:?} is missing:\n{text}");
     }
     // Check the query sent to a server and the fragments on each. Reads are colocated with their users, and read counts
     // are stored on both servers.
@@ -67,7 +67,7 @@ fn news_on_two_postgresql_servers() {
 }
 
 #[test]
-fn three_nodes_elect_by_bully_and_keep_three_mariadb_servers_equal() {
+fn three_nodes_elect_by_bully_and_keep_three_mariadb_servers_in_sync() {
     let text = run("middleware", &[]);
     let same = "db1, db2 and db3 have the same rows";
     assert_lines(
@@ -76,7 +76,7 @@ fn three_nodes_elect_by_bully_and_keep_three_mariadb_servers_equal() {
             "Node 3 is the coordinator.",
             "Every write goes to all three",
             same,
-            "A read asks one of them",
+            "Each read uses one server",
             "SQLSTATE:  23514",
             same,
             "Node 3 is killed",
@@ -104,7 +104,7 @@ fn three_nodes_elect_by_bully_and_keep_three_mariadb_servers_equal() {
 }
 
 #[test]
-fn scripts_prefer_the_variable_then_the_newer_build_then_the_path() -> std::io::Result<()> {
+fn scripts_prefer_env_variable_then_newest_build_then_path() -> std::io::Result<()> {
     let directory = tempfile::tempdir()?;
     let root = directory.path().canonicalize()?;
     let install = |folder: &str, modified: u64| -> std::io::Result<String> {
@@ -136,7 +136,7 @@ fn scripts_prefer_the_variable_then_the_newer_build_then_the_path() -> std::io::
 }
 
 #[test]
-fn a_site_of_the_demo_keeps_its_password() {
+fn demo_never_prints_site_password() {
     const PASSWORD: &str = "s3cret-of-the-site";
     let directory = tempfile::tempdir().expect("should create a temporary directory");
     // The cases are an unknown site, an unknown engine and an unreachable server.

@@ -14,10 +14,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
+type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
 /// The time limit for the script. After it, the script is terminated and stops its servers.
-const SECONDS: &str = "180";
+const TIMEOUT_SECONDS: &str = "180";
 
 /// The running example script.
 struct Example {
@@ -27,20 +27,20 @@ struct Example {
     lines: Vec<String>,
 }
 
-fn script(port: u16, within: &Path) -> Outcome<Command> {
+fn script(port: u16, directory: &Path) -> TestResult<Command> {
     let mut command = Command::new("timeout");
-    command.args(["--kill-after=30", SECONDS]).arg(repository().join("examples/failover/run"));
+    command.args(["--kill-after=30", TIMEOUT_SECONDS]).arg(repository().join("examples/failover/run"));
     command.env("ATOLL", atoll_command()?.get_program()).env("HTTP_PORT", port.to_string());
-    command.env("TMPDIR", within).current_dir(within).stdin(Stdio::null());
+    command.env("TMPDIR", directory).current_dir(directory).stdin(Stdio::null());
     Ok(command)
 }
 
 impl Example {
-    fn start(within: &Path) -> Outcome<Example> {
+    fn start(directory: &Path) -> TestResult<Example> {
         // Let the user that runs the database servers traverse the directory.
-        fs::set_permissions(within, fs::Permissions::from_mode(0o711))?;
+        fs::set_permissions(directory, fs::Permissions::from_mode(0o711))?;
         let http = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()?));
-        let mut script = script(http.port(), within)?.stdout(Stdio::piped()).spawn()?;
+        let mut script = script(http.port(), directory)?.stdout(Stdio::piped()).spawn()?;
         let output = script.stdout.take().ok_or("stdout is not piped")?;
         let mut example = Example { script, http, lines: vec![] };
         for line in BufReader::new(output).lines() {
@@ -53,17 +53,17 @@ impl Example {
     }
 
     /// Runs the printed command that contains `words` and returns its output as JSON.
-    fn run(&self, words: &str) -> Outcome<Value> {
+    fn run(&self, words: &str) -> TestResult<Value> {
         let line = self.lines.iter().find(|line| line.contains(words)).ok_or(format!("no line contains {words}"))?;
         let output = Command::new("bash").args(["-c", line]).env("no_proxy", "localhost").output()?;
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
     }
 
-    fn post(&self, path: &str, body: &Value) -> Outcome<(u16, Value)> {
+    fn post(&self, path: &str, body: &Value) -> TestResult<(u16, Value)> {
         let head = [&format!("POST {path}"), "Content-Type: application/json"];
-        let answer = request(self.http, &head, body.to_string().as_bytes())?;
-        Ok((answer.status, serde_json::from_slice(&answer.body)?))
+        let response = request(self.http, &head, body.to_string().as_bytes())?;
+        Ok((response.status, serde_json::from_slice(&response.body)?))
     }
 }
 
@@ -77,7 +77,7 @@ impl Drop for Example {
 }
 
 #[test]
-fn writes_go_on_when_the_primary_is_killed() -> Outcome {
+fn writes_continue_after_primary_is_killed() -> TestResult {
     let directory = tempfile::tempdir()?;
     let example = Example::start(directory.path())?;
     let status = example.run("/status")?;
@@ -87,9 +87,9 @@ fn writes_go_on_when_the_primary_is_killed() -> Outcome {
     assert_eq!((&alice["rows_affected"], &alice["executed_on"]), (&json!(1), &json!(["m1"])), "{alice}");
 
     let quoted = r#"INSERT INTO users (name, email) VALUES ("Eve", "eve@example.com")"#;
-    let (code, refusal) = example.post("/query", &json!({ "query": quoted }))?;
-    assert_eq!((code, &refusal["sqlstate"]), (400, &json!("42703")), "{refusal}");
-    assert_eq!(refusal["hint"], "Double quotes denote a column name. Use single quotes for a string literal: 'Eve'.");
+    let (code, error) = example.post("/query", &json!({ "query": quoted }))?;
+    assert_eq!((code, &error["sqlstate"]), (400, &json!("42703")), "{error}");
+    assert_eq!(error["hint"], "Double quotes denote a column name. Use single quotes for a string literal: 'Eve'.");
 
     example.run("kill -9")?;
     let bob = example.run("Bob")?;
@@ -98,8 +98,8 @@ fn writes_go_on_when_the_primary_is_killed() -> Outcome {
     assert!(leader.is_string() && leader != "m1" && status["master_is_original"] == false, "{status}");
     assert_eq!(bob["executed_on"], json!([leader]), "{bob}");
     assert!(status["groups"][0]["leader_since"].is_string(), "{status}");
-    let drawn = example.run("/timestamp")?;
-    let stamps = [&alice["timestamp"], &bob["timestamp"], &drawn["timestamps"][0]].map(Value::as_u64);
+    let generated = example.run("/timestamp")?;
+    let stamps = [&alice["timestamp"], &bob["timestamp"], &generated["timestamps"][0]].map(Value::as_u64);
     assert!(stamps[0].is_some() && stamps.is_sorted_by(|a, b| a < b), "{stamps:?}");
 
     let users = example.run("SELECT * FROM users")?;
@@ -129,7 +129,7 @@ fn writes_go_on_when_the_primary_is_killed() -> Outcome {
 }
 
 #[test]
-fn a_port_that_is_in_use_is_refused_at_once() -> Outcome {
+fn fails_immediately_if_port_is_in_use() -> TestResult {
     let (taken, directory) = (TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, tempfile::tempdir()?);
     let output = script(taken.local_addr()?.port(), directory.path())?.output()?;
     let text = String::from_utf8_lossy(&output.stderr);

@@ -2,8 +2,8 @@
 //!
 //! The node must report the problem and how to fix it, and the other nodes must keep working.
 
-use atoll_e2e::bank::{Teller, open_at_nodes, settle};
-use atoll_e2e::cluster::{Cluster, Settings, certify, clock};
+use atoll_e2e::bank::{Teller, create_in_cluster, wait_and_audit};
+use atoll_e2e::cluster::{Cluster, Settings, certify, clock_offset};
 use atoll_e2e::disk::SmallDisk;
 use atoll_e2e::proxy::Proxy;
 use atoll_e2e::rng::Rng;
@@ -17,12 +17,12 @@ use std::time::{Duration, Instant};
 type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
 /// Creates the table `turns`, with one counter row per node ID and a replica on each of `nodes`.
-fn make_turns(cluster: &Cluster, nodes: &[usize]) -> TestResult {
+fn create_counter_table(cluster: &Cluster, nodes: &[usize]) -> TestResult {
     let sites: Vec<String> = nodes.iter().map(|id| site(cluster, *id)).collect::<TestResult<_>>()?;
-    let copies = "replication = 'all', on_replica_down = 'catch_up'";
+    let options = "replication = 'all', on_replica_down = 'catch_up'";
     let mut client = cluster.node(nodes[0]).connect()?;
     client.query(&format!(
-        "CREATE TABLE turns (id int PRIMARY KEY, n int NOT NULL) WITH (sites = '{}', {copies})",
+        "CREATE TABLE turns (id int PRIMARY KEY, n int NOT NULL) WITH (sites = '{}', {options})",
         sites.join(", ")
     ))?;
     client.query("INSERT INTO turns SELECT g, 0 FROM generate_series(1, 9) g")?;
@@ -37,62 +37,62 @@ fn site(cluster: &Cluster, id: usize) -> TestResult<String> {
 
 /// Injects a fault while a client writes through each of `nodes`, and keeps writing briefly afterwards. Each client
 /// checks that the next node returns what it has written.
-fn meanwhile<T>(
+fn with_concurrent_writes<T>(
     cluster: &mut Cluster,
     nodes: &[usize],
-    happens: impl FnOnce(&mut Cluster) -> TestResult<T>,
+    inject_fault: impl FnOnce(&mut Cluster) -> TestResult<T>,
 ) -> TestResult<T> {
     let next = |at: usize| nodes[(at + 1) % nodes.len()];
     let clients: Vec<(usize, Client, Client)> = (nodes.iter().enumerate())
         .map(|(at, id)| Ok((*id, cluster.node(*id).connect()?, cluster.node(next(at)).connect()?)))
         .collect::<TestResult<_>>()?;
     let stop = &AtomicBool::new(false);
-    let (happened, written) = std::thread::scope(|scope| {
-        let take_turns = |(id, mut here, mut there): (usize, Client, Client)| {
+    let (fault_result, written) = std::thread::scope(|scope| {
+        let spawn_writer = |(id, mut local, mut remote): (usize, Client, Client)| {
             scope.spawn(move || {
-                let written = count_up(id, &mut here, &mut there, stop);
+                let written = increment_and_verify(id, &mut local, &mut remote, stop);
                 written.map_err(|error| format!("client of node {id}: {error}"))
             })
         };
-        let writers: Vec<_> = clients.into_iter().map(take_turns).collect();
-        let happened = {
-            let _stops = Stop(stop);
-            let happened = happens(cluster);
+        let writers: Vec<_> = clients.into_iter().map(spawn_writer).collect();
+        let fault_result = {
+            let _stops = StopOnDrop(stop);
+            let fault_result = inject_fault(cluster);
             std::thread::sleep(Duration::from_millis(500));
-            happened
+            fault_result
         };
         let joined = writers.into_iter().map(|writer| writer.join().expect("client thread should not panic"));
-        (happened, joined.collect::<Result<Vec<usize>, String>>())
+        (fault_result, joined.collect::<Result<Vec<usize>, String>>())
     });
-    let (happened, written) = (happened?, written?);
+    let (fault_result, written) = (fault_result?, written?);
     println!("concurrent writes on nodes {nodes:?}: {written:?}");
     assert!(written.iter().all(|count| *count > 0), "{written:?}\n{}", cluster.logs());
-    Ok(happened)
+    Ok(fault_result)
 }
 
 /// Drop guard that stops the clients even after a panic. Otherwise the thread scope would wait for them forever.
-struct Stop<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Stop<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-fn count_up(id: usize, here: &mut Client, there: &mut Client, stop: &AtomicBool) -> TestResult<usize> {
+fn increment_and_verify(id: usize, local: &mut Client, remote: &mut Client, stop: &AtomicBool) -> TestResult<usize> {
     let read = format!("SELECT n FROM turns WHERE id = {id}");
     let number = |client: &mut Client| -> TestResult<usize> {
         Ok(client.query(&read)?.scalar().ok_or("the row is missing")?.parse()?)
     };
-    let (first, mut written) = (number(here)?, 0);
+    let (first, mut written) = (number(local)?, 0);
     while !stop.load(Ordering::Relaxed) {
-        match here.query(&format!("UPDATE turns SET n = n + 1 WHERE id = {id}")) {
+        match local.query(&format!("UPDATE turns SET n = n + 1 WHERE id = {id}")) {
             Ok(_) => written += 1,
             // The table's replicas changed during the statement.
             Err(error) if error.sqlstate() == Some("40001") => continue,
             Err(error) => return Err(error.into()),
         }
-        let found = number(there)?;
+        let found = number(remote)?;
         if found != first + written {
             return Err(format!("the next node returned {found} after {} was written", first + written).into());
         }
@@ -101,11 +101,11 @@ fn count_up(id: usize, here: &mut Client, there: &mut Client, stop: &AtomicBool)
 }
 
 #[test]
-fn a_node_of_another_cluster_is_refused() -> TestResult {
+fn rejects_node_from_another_cluster() -> TestResult {
     let (mut cluster, mut other) = (Cluster::start(3), Cluster::start(1));
-    make_turns(&cluster, &[1, 2, 3])?;
+    create_counter_table(&cluster, &[1, 2, 3])?;
     let id = |cluster: &Cluster| -> TestResult<String> {
-        let line = cluster.says(1, &["founded a cluster", "cluster="])?;
+        let line = cluster.wait_for_log_line(1, &["founded a cluster", "cluster="])?;
         Ok(line.split("cluster=").last().unwrap_or_default().trim().to_owned())
     };
     let ids = [id(&cluster)?, id(&other)?];
@@ -113,62 +113,62 @@ fn a_node_of_another_cluster_is_refused() -> TestResult {
     other.kill(1);
     let join = ("ATOLL_JOIN", cluster.node(1).peers_address().to_string());
     let empty = tempfile::tempdir()?;
-    meanwhile(&mut cluster, &[1, 2, 3], |_| {
+    with_concurrent_writes(&mut cluster, &[1, 2, 3], |_| {
         // The node's data directory belongs to another cluster.
-        other.set(1, vec![join.clone()]);
+        other.set_settings(1, vec![join.clone()]);
         other.launch(1)?;
-        assert!(!other.ended(1)?);
-        other.says(1, &["cannot start", &ids[0], &ids[1]])?;
-        other.says(1, &["HINT", "configuration"])?;
+        assert!(!other.wait_for_exit(1)?);
+        other.wait_for_log_line(1, &["cannot start", &ids[0], &ids[1]])?;
+        other.wait_for_log_line(1, &["HINT", "configuration"])?;
         // The node has an empty data directory, but its ID is already in use.
-        other.set(1, vec![join, ("ATOLL_DATA", empty.path().display().to_string())]);
+        other.set_settings(1, vec![join, ("ATOLL_DATA", empty.path().display().to_string())]);
         other.launch(1)?;
-        assert!(!other.ended(1)?);
-        other.says(1, &["cannot start", "node 1 of this cluster is already running at"])?;
-        other.says(1, &["HINT", "a different ID"])?;
+        assert!(!other.wait_for_exit(1)?);
+        other.wait_for_log_line(1, &["cannot start", "node 1 of this cluster is already running at"])?;
+        other.wait_for_log_line(1, &["HINT", "a different ID"])?;
         Ok(())
     })?;
     assert_eq!(cluster.connect()?.query("SELECT count(*) FROM atoll.nodes")?.scalar(), Some("3"));
     // The other cluster is unaffected.
-    other.set(1, vec![]);
+    other.set_settings(1, vec![]);
     other.restart(1)?;
     other.node(1).connect()?.query("SELECT * FROM precious")?;
     Ok(())
 }
 
 #[test]
-fn a_node_whose_certificate_has_expired_says_so() -> TestResult {
+fn node_reports_expired_certificate() -> TestResult {
     let directory = tempfile::tempdir()?;
     let certify = |id: usize, clock: &Settings| certify(directory.path(), id, Ipv4Addr::LOCALHOST.into(), clock);
     let mut cluster = Cluster::start_with(3, &|node| certify(node.id, &vec![]).expect("should create a certificate"));
-    make_turns(&cluster, &[1, 2, 3])?;
+    create_counter_table(&cluster, &[1, 2, 3])?;
     cluster.kill(3);
-    certify(3, &clock("-30d")?)?;
-    meanwhile(&mut cluster, &[1, 2], |cluster| {
+    certify(3, &clock_offset("-30d")?)?;
+    with_concurrent_writes(&mut cluster, &[1, 2], |cluster| {
         cluster.launch(3)?;
-        assert!(!cluster.ended(3)?);
-        cluster.says(3, &["cannot start", "the node's certificate", "has expired"])?;
-        cluster.says(3, &["HINT", "atoll cert"])?;
+        assert!(!cluster.wait_for_exit(3)?);
+        cluster.wait_for_log_line(3, &["cannot start", "the node's certificate", "has expired"])?;
+        cluster.wait_for_log_line(3, &["HINT", "atoll cert"])?;
         certify(3, &vec![])?;
         cluster.restart(3)?;
         Ok(())
     })?;
-    meanwhile(&mut cluster, &[1, 2, 3], |_| Ok(()))
+    with_concurrent_writes(&mut cluster, &[1, 2, 3], |_| Ok(()))
 }
 
 #[test]
-fn a_node_whose_clock_is_off_says_so() -> TestResult {
-    let wrong = clock("+1h")?;
+fn node_reports_clock_skew() -> TestResult {
+    let wrong = clock_offset("+1h")?;
     let mut cluster = Cluster::start_with(3, &|node| if node.id == 3 { wrong.clone() } else { vec![] });
-    make_turns(&cluster, &[1, 2, 3])?;
+    create_counter_table(&cluster, &[1, 2, 3])?;
     let hours = "SELECT round(extract(epoch FROM now()) / 3600)";
     let [right, off] = [1, 3].map(|id| cluster.node(id).connect()?.query(hours));
     println!("hours since 1970 on node 1: {:?}, on node 3: {:?}", right?.scalar(), off?.scalar());
-    meanwhile(&mut cluster, &[1, 2, 3], |cluster| {
-        cluster.says(3, &["WARN", "this node's clock is", "ahead", "NTP"])?;
+    with_concurrent_writes(&mut cluster, &[1, 2, 3], |cluster| {
+        cluster.wait_for_log_line(3, &["WARN", "this node's clock is", "ahead", "NTP"])?;
         Ok(())
     })?;
-    assert!(!cluster.node(1).said().contains("this node's clock"), "{}", cluster.node(1).said());
+    assert!(!cluster.node(1).log_output().contains("this node's clock"), "{}", cluster.node(1).log_output());
     // The latest write wins, regardless of the nodes' clocks.
     let mut clients: Vec<Client> = (1..=3).map(|id| cluster.node(id).connect()).collect::<Result<_, _>>()?;
     for round in 0..60 {
@@ -180,13 +180,13 @@ fn a_node_whose_clock_is_off_says_so() -> TestResult {
     }
     // The node also tolerates its clock jumping backwards.
     cluster.kill(3);
-    cluster.set(3, vec![]);
+    cluster.set_settings(3, vec![]);
     cluster.restart(3)?;
-    meanwhile(&mut cluster, &[1, 2, 3], |_| Ok(()))
+    with_concurrent_writes(&mut cluster, &[1, 2, 3], |_| Ok(()))
 }
 
 /// Runs transfers on any node that accepts the connection, and reconnects when the connection is lost.
-fn work(teller: &mut Teller, cluster: &Cluster, stop: &AtomicBool) -> Result<(), Error> {
+fn run_teller(teller: &mut Teller, cluster: &Cluster, stop: &AtomicBool) -> Result<(), Error> {
     while !stop.load(Ordering::Relaxed) {
         teller.work(cluster, stop)?;
         std::thread::sleep(Duration::from_millis(5));
@@ -195,7 +195,7 @@ fn work(teller: &mut Teller, cluster: &Cluster, stop: &AtomicBool) -> Result<(),
 }
 
 #[test]
-fn damaged_messages_change_nothing() -> TestResult {
+fn corrupted_messages_do_not_affect_data() -> TestResult {
     const CLIENTS: i64 = 4;
     let way = std::cell::OnceCell::new();
     let cluster = Cluster::start_with(3, &|node| {
@@ -206,11 +206,12 @@ fn damaged_messages_change_nothing() -> TestResult {
         vec![("ATOLL_CLUSTER_ADVERTISE", proxy.address().to_string())]
     });
     let way = way.into_inner().ok_or("node 2 was not configured")?;
-    open_at_nodes(&cluster, CLIENTS)?;
+    create_in_cluster(&cluster, CLIENTS)?;
     let mut tellers: Vec<Teller> = (0..CLIENTS).map(|n| Teller::new(n, 17)).collect();
     let stop = AtomicBool::new(false);
     let worked: Result<Vec<()>, _> = std::thread::scope(|scope| {
-        let workers: Vec<_> = tellers.iter_mut().map(|teller| scope.spawn(|| work(teller, &cluster, &stop))).collect();
+        let workers: Vec<_> =
+            tellers.iter_mut().map(|teller| scope.spawn(|| run_teller(teller, &cluster, &stop))).collect();
         way.damage(true);
         std::thread::sleep(Duration::from_secs(8));
         way.damage(false);
@@ -222,32 +223,32 @@ fn damaged_messages_change_nothing() -> TestResult {
     println!("{} messages corrupted; transfers acknowledged per client: {acknowledged:?}", way.damaged());
     worked?;
     assert!(way.damaged() > 5);
-    cluster.says(2, &["WARN", "was corrupted in transit"])?;
-    settle(&cluster, &tellers)?;
+    cluster.wait_for_log_line(2, &["WARN", "was corrupted in transit"])?;
+    wait_and_audit(&cluster, &tellers)?;
     Ok(())
 }
 
 /// Malformed input on the peer port is logged and does not affect the cluster.
 #[test]
-fn garbage_changes_nothing() -> TestResult {
+fn tolerates_garbage_on_peer_port() -> TestResult {
     let mut cluster = Cluster::start(3);
-    make_turns(&cluster, &[1, 2, 3])?;
+    create_counter_table(&cluster, &[1, 2, 3])?;
     let mut rng = Rng::new(19);
     let noise: Vec<u8> = (0..1 << 16).map(|_| rng.below(256) as u8).collect();
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let garbage = [b"GET / HTTP/1.1\r\nHost: atoll\r\n\r\n".to_vec(), noise.clone(), [&preface[..], &noise].concat()];
     let to = cluster.node(2).peers_address();
-    meanwhile(&mut cluster, &[1, 2, 3], |cluster| {
+    with_concurrent_writes(&mut cluster, &[1, 2, 3], |cluster| {
         for garbage in &garbage {
-            let port = throw(to, garbage)?;
-            cluster.says(2, &["WARN", &port.to_string()])?;
+            let port = send_garbage(to, garbage)?;
+            cluster.wait_for_log_line(2, &["WARN", &port.to_string()])?;
         }
         Ok(())
     })
 }
 
 /// Sends `garbage` to an address and reads until the connection closes or times out. Returns the local port.
-fn throw(to: SocketAddr, garbage: &[u8]) -> io::Result<u16> {
+fn send_garbage(to: SocketAddr, garbage: &[u8]) -> io::Result<u16> {
     let mut stream = TcpStream::connect(to)?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
     let port = stream.local_addr()?.port();
@@ -257,11 +258,11 @@ fn throw(to: SocketAddr, garbage: &[u8]) -> io::Result<u16> {
 }
 
 /// Tracks the rows of a table that is stored on one node and written through any node.
-struct Rows {
+struct RowTracker {
     acknowledged: usize,
 }
 
-impl Rows {
+impl RowTracker {
     fn insert(&mut self, cluster: &Cluster, through: usize) -> Result<(), Error> {
         let (first, last) = (self.acknowledged, self.acknowledged + 99);
         let sql = format!("INSERT INTO t SELECT g, 'through node {through}' FROM generate_series({first}, {last}) g");
@@ -278,7 +279,7 @@ impl Rows {
 
     /// Checks that inserts through each of the given nodes fail with a disk-full error and that existing rows remain
     /// readable.
-    fn are_refused(&mut self, cluster: &Cluster, disk: &SmallDisk, through: &[usize]) -> TestResult {
+    fn assert_inserts_rejected(&mut self, cluster: &Cluster, disk: &SmallDisk, through: &[usize]) -> TestResult {
         // Free space is only checked periodically.
         std::thread::sleep(Duration::from_secs(1));
         for &through in through {
@@ -293,7 +294,7 @@ impl Rows {
 }
 
 #[test]
-fn a_node_whose_disk_is_full_says_so() -> TestResult {
+fn node_reports_full_disk() -> TestResult {
     let Some(disk) = SmallDisk::mount(512) else {
         println!("SKIPPED: permission denied to mount a small file system; run as root");
         return Ok(());
@@ -302,17 +303,17 @@ fn a_node_whose_disk_is_full_says_so() -> TestResult {
         3 => vec![("ATOLL_DATA", disk.path().display().to_string())],
         _ => vec![],
     });
-    make_turns(&cluster, &[1, 2])?;
-    let there = site(&cluster, 3)?;
-    cluster.connect()?.query(&format!("CREATE TABLE t (id int PRIMARY KEY, at text) WITH (sites = '{there}')"))?;
-    let mut rows = Rows { acknowledged: 0 };
+    create_counter_table(&cluster, &[1, 2])?;
+    let remote = site(&cluster, 3)?;
+    cluster.connect()?.query(&format!("CREATE TABLE t (id int PRIMARY KEY, at text) WITH (sites = '{remote}')"))?;
+    let mut rows = RowTracker { acknowledged: 0 };
     (1..=3).try_for_each(|through| rows.insert(&cluster, through))?;
 
     // Free space is below the reserve for cluster metadata. Row writes fail, but the node still takes part in the
     // cluster.
     disk.fill(64)?;
-    meanwhile(&mut cluster, &[1, 2], |cluster| {
-        rows.are_refused(cluster, &disk, &[1, 3])?;
+    with_concurrent_writes(&mut cluster, &[1, 2], |cluster| {
+        rows.assert_inserts_rejected(cluster, &disk, &[1, 3])?;
         cluster.node(3).connect()?.query("CREATE TABLE made_meanwhile (id int PRIMARY KEY)")?;
         Ok(disk.free()?)
     })?;
@@ -321,10 +322,10 @@ fn a_node_whose_disk_is_full_says_so() -> TestResult {
     // Now there is no room for cluster metadata either. The node stalls and resumes automatically. Meanwhile its own
     // clients may get an error that there is no coordinator.
     disk.fill(16)?;
-    meanwhile(&mut cluster, &[1, 2], |cluster| {
-        rows.are_refused(cluster, &disk, &[1, 2])?;
+    with_concurrent_writes(&mut cluster, &[1, 2], |cluster| {
+        rows.assert_inserts_rejected(cluster, &disk, &[1, 2])?;
         cluster.node(1).connect()?.query("DROP TABLE made_meanwhile")?;
-        cluster.says(3, &["WARN", "is taking a long time; retrying", "of disk space left for"])?;
+        cluster.wait_for_log_line(3, &["WARN", "is taking a long time; retrying", "of disk space left for"])?;
         Ok(disk.free()?)
     })?;
     cluster.eventually("inserts succeed again", |_| rows.insert(&cluster, 3).map(|()| true))?;
@@ -332,8 +333,8 @@ fn a_node_whose_disk_is_full_says_so() -> TestResult {
 
     // The disk is completely full.
     disk.fill(0)?;
-    meanwhile(&mut cluster, &[1, 2], |cluster| {
-        rows.are_refused(cluster, &disk, &[1, 2])?;
+    with_concurrent_writes(&mut cluster, &[1, 2], |cluster| {
+        rows.assert_inserts_rejected(cluster, &disk, &[1, 2])?;
         disk.free()?;
         cluster.kill(3);
         Ok(cluster.restart(3)?)
@@ -349,30 +350,30 @@ fn a_node_whose_disk_is_full_says_so() -> TestResult {
 /// A node that starts while the rest of its cluster is down immediately reports which nodes it is waiting for. It is
 /// healthy but not ready.
 #[test]
-fn a_node_started_alone_names_those_that_are_missing() -> TestResult {
+fn node_started_alone_reports_missing_nodes() -> TestResult {
     let mut cluster = Cluster::start(3);
     assert_eq!(cluster.node(2).get("/ready")?.0, 200);
     (1..=3).for_each(|id| cluster.kill(id));
     cluster.launch(2)?;
     let missing = "this node is waiting for nodes 1 and 3";
     let began = Instant::now();
-    while !cluster.node(2).connect().is_err_and(|refused| refused.to_string().contains(missing)) {
-        assert!(began.elapsed() < Duration::from_secs(30), "{}", cluster.node(2).said());
+    while !cluster.node(2).connect().is_err_and(|error| error.to_string().contains(missing)) {
+        assert!(began.elapsed() < Duration::from_secs(30), "{}", cluster.node(2).log_output());
         std::thread::sleep(Duration::from_millis(50));
     }
     println!("missing nodes reported after {:?}", began.elapsed());
     let again = Instant::now();
-    let refused = cluster.node(2).connect().expect_err("connection should be rejected without a majority");
-    assert_eq!(refused.sqlstate(), Some("57P03"), "{refused}");
+    let error = cluster.node(2).connect().expect_err("connection should be rejected without a majority");
+    assert_eq!(error.sqlstate(), Some("57P03"), "{error}");
     assert!(again.elapsed() < Duration::from_secs(3), "connection should be rejected promptly: {:?}", again.elapsed());
-    let (status, why) = cluster.node(2).get("/ready")?;
-    assert!(status == 503 && why.contains(missing) && why.contains("57P03"), "{status} {why}");
+    let (status, body) = cluster.node(2).get("/ready")?;
+    assert!(status == 503 && body.contains(missing) && body.contains("57P03"), "{status} {body}");
     assert_eq!(cluster.node(2).get("/health")?.0, 200);
     // A second node forms a majority.
     cluster.restart(3)?;
     let began = Instant::now();
     while cluster.node(2).get("/ready")?.0 != 200 {
-        assert!(began.elapsed() < Duration::from_secs(30), "{}", cluster.node(2).said());
+        assert!(began.elapsed() < Duration::from_secs(30), "{}", cluster.node(2).log_output());
         std::thread::sleep(Duration::from_millis(50));
     }
     assert_eq!(cluster.node(2).connect()?.query("SELECT 1")?.scalar(), Some("1"));

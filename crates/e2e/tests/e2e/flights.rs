@@ -1,7 +1,7 @@
 //! Loads the schema and sample data of `examples/flights` with the command-line tools, and checks that its queries
 //! return the same results as on PostgreSQL.
 
-use atoll_e2e::compare::{Kind, same_rows, written_row};
+use atoll_e2e::compare::{Kind, format_row, same_rows};
 use atoll_e2e::repository;
 use atoll_e2e::server::{Atoll, PostgreSql, Server, atoll_command};
 use atoll_e2e::wire::{Client, Reply};
@@ -55,7 +55,7 @@ fn postgres() -> (PostgreSql, Client) {
 }
 
 #[test]
-fn postgres_answers_with_rows() {
+fn postgres_queries_return_rows() {
     let (_server, mut client) = postgres();
     let queries = statements(&text("queries.sql"));
     let rows: usize = queries.iter().map(|q| client.query(q).unwrap_or_else(|e| panic!("{q}: {e}")).rows.len()).sum();
@@ -73,7 +73,7 @@ fn atoll_equals_postgres() {
         output(command().args(["load", "--url", &atoll.url(), table]).arg(file));
     }
     let mut tested = atoll.connect().expect("should connect");
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     let counts = TABLES.iter().map(|t| format!("SELECT count(*), '{t}' FROM {t}"));
     for sql in counts.chain(statements(&text("queries.sql"))) {
         let expected = original.query(&sql).unwrap_or_else(|e| panic!("PostgreSQL: {sql}: {e}"));
@@ -82,14 +82,14 @@ fn atoll_equals_postgres() {
                 let kinds: Vec<Kind> = (expected.columns.iter().flatten())
                     .map(|c| if Kind::of(c.type_oid) == Kind::Text { Kind::Text } else { Kind::Real })
                     .collect();
-                let written = |reply: &Reply| reply.rows.iter().map(written_row).collect::<Vec<_>>();
+                let written = |reply: &Reply| reply.rows.iter().map(format_row).collect::<Vec<_>>();
                 let (a, b) = (written(&expected), written(&found));
                 if !same_rows(&kinds, &a, &b, sql.contains("ORDER BY")) {
-                    wrong.push(format!("{sql}\nPostgreSQL:\n  {}\nAtoll:\n  {}", a.join("\n  "), b.join("\n  ")));
+                    mismatches.push(format!("{sql}\nPostgreSQL:\n  {}\nAtoll:\n  {}", a.join("\n  "), b.join("\n  ")));
                 }
             }
-            Err(e) => wrong.push(format!("{sql}\n{e}")),
+            Err(e) => mismatches.push(format!("{sql}\n{e}")),
         }
     }
-    assert!(wrong.is_empty(), "{} queries differ:\n\n{}", wrong.len(), wrong.join("\n\n"));
+    assert!(mismatches.is_empty(), "{} queries differ:\n\n{}", mismatches.len(), mismatches.join("\n\n"));
 }

@@ -12,7 +12,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-fn alive(server: &dyn Server, after: &str) {
+fn assert_alive(server: &dyn Server, after: &str) {
     let mut client = server.connect().unwrap_or_else(|e| panic!("after {after}: {e}"));
     let reply = client.query("SELECT 1 + 1").unwrap_or_else(|e| panic!("after {after}: {e}"));
     assert_eq!(reply.scalar(), Some("2"), "after {after}");
@@ -24,15 +24,15 @@ fn exchange(server: &dyn Server, bytes: &[u8]) -> Vec<u8> {
     stream.set_read_timeout(Some(Duration::from_millis(150))).expect("should set the read timeout");
     // The server may close the connection before it has read everything.
     let _ = stream.write_all(bytes);
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let mut chunk = [0; 4096];
     while let Ok(n) = stream.read(&mut chunk) {
-        if n == 0 || answer.len() > 1 << 20 {
+        if n == 0 || response.len() > 1 << 20 {
             break;
         }
-        answer.extend_from_slice(&chunk[..n]);
+        response.extend_from_slice(&chunk[..n]);
     }
-    answer
+    response
 }
 
 fn startup(server: &dyn Server) -> Vec<u8> {
@@ -80,7 +80,7 @@ fn malformed_frames(server: &dyn Server) {
     ];
     for (name, bytes) in raw {
         exchange(server, &bytes);
-        alive(server, name);
+        assert_alive(server, name);
     }
     let started: Vec<(&str, Vec<u8>)> = vec![
         ("a query whose declared length is too long", frame(b'Q', 1000, b"SELECT 1\0")),
@@ -146,9 +146,9 @@ fn malformed_frames(server: &dyn Server) {
         ("a second start-up", good.clone()),
     ];
     for (name, bytes) in started {
-        let answer = exchange(server, &[good.clone(), bytes].concat());
-        assert!(!answer.is_empty(), "{name}: no response to the startup message");
-        alive(server, name);
+        let response = exchange(server, &[good.clone(), bytes].concat());
+        assert!(!response.is_empty(), "{name}: no response to the startup message");
+        assert_alive(server, name);
     }
 }
 
@@ -198,11 +198,11 @@ fn random_frames(server: &dyn Server) {
         exchange(server, &bytes);
         count += 1;
         if count % 10 == 0 {
-            alive(server, &format!("{count} exchanges from seed {seed}"));
+            assert_alive(server, &format!("{count} exchanges from seed {seed}"));
         }
     }
     println!("{count} exchanges");
-    alive(server, &format!("seed {seed}"));
+    assert_alive(server, &format!("seed {seed}"));
 }
 
 /// Sends statements that are invalid or exceed limits.
@@ -305,14 +305,14 @@ fn bad_statements(server: &dyn Server) {
         ),
         (vec!["SELECT 1"; 300].join(" UNION ALL "), false),
     ]);
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for (sql, must_work) in statements {
         let shown: String = sql.chars().take(60).collect();
         match client.query(&sql) {
             Ok(_) => {}
             Err(Error::Sql { sqlstate, message }) => {
                 if must_work || sqlstate.len() != 5 || sqlstate == "XX000" || message.contains("panic") {
-                    wrong.push(format!("{shown}: {sqlstate}: {message}"));
+                    failures.push(format!("{shown}: {sqlstate}: {message}"));
                 }
             }
             Err(Error::Io(e)) => panic!("{shown}: the connection broke: {e}"),
@@ -323,20 +323,20 @@ fn bad_statements(server: &dyn Server) {
         match client.execute(&sql, &[]) {
             Err(Error::Io(e)) => panic!("{shown}, extended: the connection broke: {e}"),
             Err(Error::Sql { sqlstate, message }) if sqlstate == "XX000" => {
-                wrong.push(format!("{shown}, extended: {message}"));
+                failures.push(format!("{shown}, extended: {message}"));
             }
             _ => {}
         }
         client.query("ROLLBACK").unwrap_or_else(|e| panic!("after {shown}, extended: {e}"));
     }
-    assert!(wrong.is_empty(), "{} responses are wrong:\n{}", wrong.len(), wrong.join("\n"));
-    alive(server, "bad statements");
+    assert!(failures.is_empty(), "{} responses are wrong:\n{}", failures.len(), failures.join("\n"));
+    assert_alive(server, "bad statements");
 }
 
 /// Sends parameters that have an invalid value or count.
 fn bad_parameters(server: &dyn Server) {
     let mut client = server.connect().expect("should connect");
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for (sql, parameters, sqlstate) in [
         ("SELECT $1::int", &[Some("abc")][..], "22P02"),
         ("SELECT $1::int", &[Some("99999999999")], "22003"),
@@ -347,13 +347,13 @@ fn bad_parameters(server: &dyn Server) {
         ("SELECT $1::uuid", &[Some("x")], "22P02"),
         ("SELECT 10 / $1::int", &[Some("0")], "22012"),
     ] {
-        let refusal = client.execute(sql, parameters).expect_err(sql);
-        if refusal.sqlstate() != Some(sqlstate) {
-            wrong.push(format!("{sql} with {parameters:?}: expected {sqlstate}, got {refusal}"));
+        let error = client.execute(sql, parameters).expect_err(sql);
+        if error.sqlstate() != Some(sqlstate) {
+            failures.push(format!("{sql} with {parameters:?}: expected {sqlstate}, got {error}"));
         }
         assert_eq!(client.execute("SELECT $1::int", &[None]).expect("NULL").rows, [[None]]);
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 /// Disconnects clients in the middle of a transaction or of a result.
@@ -379,7 +379,7 @@ fn abrupt_disconnects(server: &dyn Server) {
         let mut chunk = [0; 100];
         stream.read_exact(&mut chunk).expect("should read the start of the response");
     }
-    alive(server, "abrupt disconnects");
+    assert_alive(server, "abrupt disconnects");
 }
 
 macro_rules! on_both {

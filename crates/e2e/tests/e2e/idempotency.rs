@@ -2,29 +2,29 @@
 //!
 //! Invariant: a request that is sent twice with the same key either takes effect once or is rejected.
 
-use atoll_e2e::asking::{connect, rows, run};
-use atoll_e2e::http::{Answer, request};
+use atoll_e2e::http::{HttpResponse, request};
 use atoll_e2e::server::Atoll;
+use atoll_e2e::sql_helpers::{connect, rows, run};
 use serde_json::{Value, json};
 
-fn post(atoll: &Atoll, path: &str, key: &str, body: &Value) -> Answer {
+fn post(atoll: &Atoll, path: &str, key: &str, body: &Value) -> HttpResponse {
     let (line, key) = (format!("POST {path}"), format!("Idempotency-Key: {key}"));
     let head = [line.as_str(), key.as_str(), "Content-Type: application/json"];
     request(atoll.http_address(), &head, body.to_string().as_bytes()).expect("server should respond")
 }
 
-fn query(atoll: &Atoll, key: &str, sql: &str) -> Answer {
+fn query(atoll: &Atoll, key: &str, sql: &str) -> HttpResponse {
     post(atoll, "/query", key, &json!({ "query": sql }))
 }
 
 #[track_caller]
-fn json_of(response: &Answer, status: u16) -> Value {
+fn json_of(response: &HttpResponse, status: u16) -> Value {
     assert_eq!(response.status, status, "{}", String::from_utf8_lossy(&response.body));
     serde_json::from_slice(&response.body).expect("the response is JSON")
 }
 
 #[test]
-fn a_write_takes_effect_once() {
+fn write_takes_effect_once() {
     let mut atoll = Atoll::start();
     run(&mut connect(&atoll), "CREATE TABLE t (id serial PRIMARY KEY, n int)");
     let insert = |n: i32| json!({ "query": "INSERT INTO t (n) VALUES ($1) RETURNING id", "params": [n] });

@@ -3,28 +3,28 @@
 //! Each test also runs on PostgreSQL, to confirm that it requires no more than the level guarantees. The anomalies are
 //! those in Adya, *Weak Consistency* (1999), and are named as in PostgreSQL's manual.
 
-use atoll_e2e::asking::run;
 use atoll_e2e::bank::{ACCOUNTS, TOTAL, Teller, is_transient, setup};
 use atoll_e2e::budget;
 use atoll_e2e::rng::Rng;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
+use atoll_e2e::sql_helpers::run;
 use atoll_e2e::wire::{Client, Error};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 /// A server and the clause that distributes a table over its sites.
-struct World<'a> {
+struct Fixture<'a> {
     server: &'a dyn Server,
     spread: &'a str,
 }
 
-impl World<'_> {
+impl Fixture<'_> {
     fn connect(&self) -> Client {
         self.server.connect().unwrap_or_else(|e| panic!("could not connect: {e}"))
     }
 
     /// Creates a table of `rows` counters, each set to `value`, and returns a connection.
-    fn counters(&self, name: &str, rows: i64, value: i64) -> Client {
+    fn create_counters(&self, name: &str, rows: i64, value: i64) -> Client {
         let mut client = self.connect();
         run(&mut client, &format!("CREATE TABLE {name} (id int PRIMARY KEY, v bigint NOT NULL) {}", self.spread));
         run(&mut client, &format!("INSERT INTO {name} SELECT g, {value} FROM generate_series(1, {rows}) g"));
@@ -32,7 +32,7 @@ impl World<'_> {
     }
 }
 
-fn number(client: &mut Client, sql: &str) -> i64 {
+fn query_number(client: &mut Client, sql: &str) -> i64 {
     let reply = client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
     reply.scalar().and_then(|t| t.parse().ok()).unwrap_or_else(|| panic!("{sql}: {reply:?}"))
 }
@@ -49,9 +49,9 @@ fn attempt(client: &mut Client, sql: &str) -> bool {
     }
 }
 
-fn every_snapshot_has_the_same_total(world: &World) {
-    let mut client = world.connect();
-    let statements = setup(!world.spread.is_empty(), 4);
+fn every_snapshot_has_the_same_total(fixture: &Fixture) {
+    let mut client = fixture.connect();
+    let statements = setup(!fixture.spread.is_empty(), 4);
     // The sites already exist.
     for sql in statements.iter().filter(|s| !s.starts_with("CREATE SITE")) {
         run(&mut client, sql);
@@ -65,17 +65,17 @@ fn every_snapshot_has_the_same_total(world: &World) {
             .iter_mut()
             .map(|t| {
                 let stop = &stop;
-                scope.spawn(move || t.work(world.server, stop))
+                scope.spawn(move || t.work(fixture.server, stop))
             })
             .collect();
         let readers: Vec<_> = (0..3)
             .map(|kind| {
                 let (stop, reads) = (&stop, &reads);
                 scope.spawn(move || {
-                    let mut client = world.connect();
+                    let mut client = fixture.connect();
                     while !stop.load(Ordering::Relaxed) {
                         match kind {
-                            0 => assert_eq!(number(&mut client, "SELECT sum(balance) FROM accounts"), TOTAL),
+                            0 => assert_eq!(query_number(&mut client, "SELECT sum(balance) FROM accounts"), TOTAL),
                             1 => one_snapshot_by_key(&mut client),
                             _ => one_snapshot_by_several_statements(&mut client),
                         }
@@ -114,22 +114,22 @@ fn one_snapshot_by_key(client: &mut Client) {
 
 fn one_snapshot_by_several_statements(client: &mut Client) {
     run(client, "BEGIN ISOLATION LEVEL REPEATABLE READ");
-    let low = number(client, "SELECT sum(balance) FROM accounts WHERE id < 20");
-    let rows = number(client, "SELECT count(*) FROM journal");
-    let high = number(client, "SELECT sum(balance) FROM accounts WHERE id >= 20");
+    let low = query_number(client, "SELECT sum(balance) FROM accounts WHERE id < 20");
+    let rows = query_number(client, "SELECT count(*) FROM journal");
+    let high = query_number(client, "SELECT sum(balance) FROM accounts WHERE id >= 20");
     assert_eq!(low + high, TOTAL, "two halves read in one transaction");
-    assert_eq!(number(client, "SELECT count(*) FROM journal"), rows, "a count repeated in one transaction");
+    assert_eq!(query_number(client, "SELECT count(*) FROM journal"), rows, "a count repeated in one transaction");
     run(client, "COMMIT");
 }
 
-fn increments_are_not_lost(world: &World) {
-    let mut client = world.counters("incremented", 4, 0);
+fn increments_are_not_lost(fixture: &Fixture) {
+    let mut client = fixture.create_counters("incremented", 4, 0);
     let done = AtomicI64::new(0);
     std::thread::scope(|scope| {
         for thread in 0..4u64 {
             let done = &done;
             scope.spawn(move || {
-                let (mut client, mut rng) = (world.connect(), Rng::new(thread));
+                let (mut client, mut rng) = (fixture.connect(), Rng::new(thread));
                 for _ in 0..60 {
                     let id = rng.between(1, 4);
                     if attempt(&mut client, &format!("UPDATE incremented SET v = v + 1 WHERE id = {id}")) {
@@ -140,48 +140,52 @@ fn increments_are_not_lost(world: &World) {
         }
     });
     let done = done.load(Ordering::Relaxed);
-    assert_eq!(number(&mut client, "SELECT sum(v) FROM incremented"), done);
+    assert_eq!(query_number(&mut client, "SELECT sum(v) FROM incremented"), done);
     // In READ COMMITTED, an UPDATE waits for the concurrent transaction to commit and then uses the updated row.
     assert_eq!(done, 240, "some updates failed instead of waiting");
 }
 
-fn repeatable_read_prevents_lost_update(world: &World) {
-    let mut a = world.counters("lost", 3, 10);
-    let mut b = world.connect();
+fn repeatable_read_prevents_lost_update(fixture: &Fixture) {
+    let mut a = fixture.create_counters("lost", 3, 10);
+    let mut b = fixture.connect();
     for level in ["REPEATABLE READ", "SERIALIZABLE"] {
         run(&mut a, "UPDATE lost SET v = 10");
         for client in [&mut a, &mut b] {
             run(client, &format!("BEGIN ISOLATION LEVEL {level}"));
-            assert_eq!(number(client, "SELECT v FROM lost WHERE id = 1"), 10);
+            assert_eq!(query_number(client, "SELECT v FROM lost WHERE id = 1"), 10);
         }
         run(&mut a, "UPDATE lost SET v = 11 WHERE id = 1");
         run(&mut a, "COMMIT");
         // Either the UPDATE or the COMMIT may fail.
         let done = attempt(&mut b, "UPDATE lost SET v = 12 WHERE id = 1") && attempt(&mut b, "COMMIT");
         assert!(!done, "{level}: the second writer overwrote a concurrent update");
-        assert_eq!(number(&mut a, "SELECT v FROM lost WHERE id = 1"), 11, "{level}");
+        assert_eq!(query_number(&mut a, "SELECT v FROM lost WHERE id = 1"), 11, "{level}");
     }
 }
 
-fn read_repeatability_matches_isolation_level(world: &World) {
-    let mut a = world.counters("repeated", 6, 1);
-    let mut b = world.connect();
-    for (level, stays) in [("READ COMMITTED", false), ("REPEATABLE READ", true), ("SERIALIZABLE", true)] {
+fn read_repeatability_matches_isolation_level(fixture: &Fixture) {
+    let mut a = fixture.create_counters("repeated", 6, 1);
+    let mut b = fixture.connect();
+    for (level, is_repeatable) in [("READ COMMITTED", false), ("REPEATABLE READ", true), ("SERIALIZABLE", true)] {
         run(&mut a, "DELETE FROM repeated WHERE id > 6");
         run(&mut a, "UPDATE repeated SET v = 1");
         run(&mut b, &format!("BEGIN ISOLATION LEVEL {level}"));
-        assert_eq!(number(&mut b, "SELECT sum(v) FROM repeated"), 6);
+        assert_eq!(query_number(&mut b, "SELECT sum(v) FROM repeated"), 6);
         run(&mut a, "BEGIN");
         run(&mut a, "UPDATE repeated SET v = 100 WHERE id = 2");
         run(&mut a, "INSERT INTO repeated VALUES (7, 1000)");
-        assert_eq!(number(&mut b, "SELECT sum(v) FROM repeated"), 6, "{level}: a dirty read");
+        assert_eq!(query_number(&mut b, "SELECT sum(v) FROM repeated"), 6, "{level}: a dirty read");
         run(&mut a, "COMMIT");
-        let expected = if stays { 6 } else { 1105 };
-        assert_eq!(number(&mut b, "SELECT sum(v) FROM repeated"), expected, "{level}");
-        assert_eq!(number(&mut b, "SELECT v FROM repeated WHERE id = 2"), if stays { 1 } else { 100 }, "{level}");
+        let expected = if is_repeatable { 6 } else { 1105 };
+        assert_eq!(query_number(&mut b, "SELECT sum(v) FROM repeated"), expected, "{level}");
         assert_eq!(
-            number(&mut b, "SELECT count(*) FROM repeated WHERE id = 7"),
-            i64::from(!stays),
+            query_number(&mut b, "SELECT v FROM repeated WHERE id = 2"),
+            if is_repeatable { 1 } else { 100 },
+            "{level}"
+        );
+        assert_eq!(
+            query_number(&mut b, "SELECT count(*) FROM repeated WHERE id = 7"),
+            i64::from(!is_repeatable),
             "{level}: a phantom"
         );
         run(&mut b, "COMMIT");
@@ -189,24 +193,24 @@ fn read_repeatability_matches_isolation_level(world: &World) {
 }
 
 /// The classic write skew: two doctors each see that the other is on call, and both go off call.
-fn serializable_prevents_write_skew(world: &World) {
-    let mut a = world.counters("on_call", 2, 1);
-    let mut b = world.connect();
+fn serializable_prevents_write_skew(fixture: &Fixture) {
+    let mut a = fixture.create_counters("on_call", 2, 1);
+    let mut b = fixture.connect();
     for client in [&mut a, &mut b] {
         run(client, "BEGIN ISOLATION LEVEL SERIALIZABLE");
-        assert_eq!(number(client, "SELECT sum(v) FROM on_call"), 2);
+        assert_eq!(query_number(client, "SELECT sum(v) FROM on_call"), 2);
     }
     let first = attempt(&mut a, "UPDATE on_call SET v = 0 WHERE id = 1");
     let second = attempt(&mut b, "UPDATE on_call SET v = 0 WHERE id = 2");
     let committed = [first && attempt(&mut a, "COMMIT"), second && attempt(&mut b, "COMMIT")];
     assert!(committed != [true, true], "both transactions committed");
-    assert!(number(&mut a, "SELECT sum(v) FROM on_call") >= 1);
+    assert!(query_number(&mut a, "SELECT sum(v) FROM on_call") >= 1);
 
     // REPEATABLE READ is snapshot isolation, which allows write skew, so both transactions must commit.
     run(&mut a, "UPDATE on_call SET v = 1");
     for client in [&mut a, &mut b] {
         run(client, "BEGIN ISOLATION LEVEL REPEATABLE READ");
-        assert_eq!(number(client, "SELECT sum(v) FROM on_call"), 2);
+        assert_eq!(query_number(client, "SELECT sum(v) FROM on_call"), 2);
     }
     run(&mut a, "UPDATE on_call SET v = 0 WHERE id = 1");
     run(&mut b, "UPDATE on_call SET v = 0 WHERE id = 2");
@@ -215,16 +219,16 @@ fn serializable_prevents_write_skew(world: &World) {
 }
 
 /// Each transaction inserts a row that matches the other's predicate.
-fn predicates_are_protected_when_serializable(world: &World) {
-    let mut a = world.connect();
-    run(&mut a, &format!("CREATE TABLE classes (id int PRIMARY KEY, class int, v int) {}", world.spread));
+fn predicates_are_protected_when_serializable(fixture: &Fixture) {
+    let mut a = fixture.connect();
+    run(&mut a, &format!("CREATE TABLE classes (id int PRIMARY KEY, class int, v int) {}", fixture.spread));
     run(&mut a, "INSERT INTO classes VALUES (1, 1, 10), (2, 1, 20), (3, 2, 100), (4, 2, 200)");
-    let mut b = world.connect();
+    let mut b = fixture.connect();
     for client in [&mut a, &mut b] {
         run(client, "BEGIN ISOLATION LEVEL SERIALIZABLE");
     }
-    assert_eq!(number(&mut a, "SELECT sum(v) FROM classes WHERE class = 1"), 30);
-    assert_eq!(number(&mut b, "SELECT sum(v) FROM classes WHERE class = 2"), 300);
+    assert_eq!(query_number(&mut a, "SELECT sum(v) FROM classes WHERE class = 1"), 30);
+    assert_eq!(query_number(&mut b, "SELECT sum(v) FROM classes WHERE class = 2"), 300);
     let first = attempt(&mut a, "INSERT INTO classes VALUES (5, 2, 30)");
     let second = attempt(&mut b, "INSERT INTO classes VALUES (6, 1, 300)");
     let committed = [first && attempt(&mut a, "COMMIT"), second && attempt(&mut b, "COMMIT")];
@@ -232,15 +236,15 @@ fn predicates_are_protected_when_serializable(world: &World) {
 }
 
 /// Runs concurrent withdrawals from pairs of accounts whose combined balance must not become negative.
-fn no_pair_is_overdrawn_when_serializable(world: &World) {
-    let mut client = world.counters("pairs", 10, 100);
-    let (done, refused) = (AtomicI64::new(0), AtomicI64::new(0));
+fn no_pair_is_overdrawn_when_serializable(fixture: &Fixture) {
+    let mut client = fixture.create_counters("pairs", 10, 100);
+    let (done, aborted) = (AtomicI64::new(0), AtomicI64::new(0));
     let time = budget("ATOLL_ISOLATION_SECONDS", 8) / 2;
     std::thread::scope(|scope| {
         for thread in 0..4u64 {
-            let (done, refused) = (&done, &refused);
+            let (done, aborted) = (&done, &aborted);
             scope.spawn(move || {
-                let (mut client, mut rng) = (world.connect(), Rng::new(thread));
+                let (mut client, mut rng) = (fixture.connect(), Rng::new(thread));
                 let began = Instant::now();
                 while began.elapsed() < time {
                     let pair = rng.between(0, 4) * 2 + 1;
@@ -261,7 +265,7 @@ fn no_pair_is_overdrawn_when_serializable(world: &World) {
                         Ok(_) => done.fetch_add(1, Ordering::Relaxed),
                         Err(Error::Sql { sqlstate, .. }) if is_transient(&sqlstate) => {
                             run(&mut client, "ROLLBACK");
-                            refused.fetch_add(1, Ordering::Relaxed)
+                            aborted.fetch_add(1, Ordering::Relaxed)
                         }
                         Err(e) => panic!("{e}"),
                     };
@@ -269,8 +273,8 @@ fn no_pair_is_overdrawn_when_serializable(world: &World) {
             });
         }
     });
-    let (done, refused) = (done.load(Ordering::Relaxed), refused.load(Ordering::Relaxed));
-    println!("{done} withdrawals, {refused} aborted");
+    let (done, aborted) = (done.load(Ordering::Relaxed), aborted.load(Ordering::Relaxed));
+    println!("{done} withdrawals, {aborted} aborted");
     let reply = client
         .query("SELECT (id - 1) / 2, sum(v) FROM pairs GROUP BY 1 HAVING sum(v) < 0")
         .expect("query should succeed");
@@ -278,9 +282,9 @@ fn no_pair_is_overdrawn_when_serializable(world: &World) {
     assert!(done > 20, "too few transactions committed");
 }
 
-fn deadlock_aborts_one_transaction(world: &World) {
-    let mut a = world.counters("crossed", 2, 0);
-    let mut b = world.connect();
+fn deadlock_aborts_one_transaction(fixture: &Fixture) {
+    let mut a = fixture.create_counters("crossed", 2, 0);
+    let mut b = fixture.connect();
     run(&mut a, "BEGIN");
     run(&mut b, "BEGIN");
     run(&mut a, "UPDATE crossed SET v = 1 WHERE id = 1");
@@ -298,19 +302,19 @@ fn deadlock_aborts_one_transaction(world: &World) {
     );
 }
 
-fn locks_wait_and_time_out(world: &World) {
-    let mut a = world.counters("locked", 2, 0);
-    let mut b = world.connect();
+fn locks_wait_and_time_out(fixture: &Fixture) {
+    let mut a = fixture.create_counters("locked", 2, 0);
+    let mut b = fixture.connect();
     run(&mut a, "BEGIN");
     run(&mut a, "UPDATE locked SET v = v + 1 WHERE id = 1");
     run(&mut b, "SET lock_timeout = '300ms'");
     let began = Instant::now();
-    let refusal = b.query("UPDATE locked SET v = v + 1 WHERE id = 1").expect_err("row should be locked");
-    assert_eq!(refusal.sqlstate(), Some("55P03"), "{refusal}");
+    let error = b.query("UPDATE locked SET v = v + 1 WHERE id = 1").expect_err("row should be locked");
+    assert_eq!(error.sqlstate(), Some("55P03"), "{error}");
     assert!(began.elapsed() >= Duration::from_millis(250), "the statement did not wait for the lock");
     // Other rows are not locked, and readers never wait.
     run(&mut b, "UPDATE locked SET v = v + 1 WHERE id = 2");
-    assert_eq!(number(&mut b, "SELECT v FROM locked WHERE id = 1"), 0);
+    assert_eq!(query_number(&mut b, "SELECT v FROM locked WHERE id = 1"), 0);
     run(&mut b, "SET lock_timeout = '30s'");
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| run(&mut b, "UPDATE locked SET v = v * 10 WHERE id = 1"));
@@ -318,7 +322,7 @@ fn locks_wait_and_time_out(world: &World) {
         run(&mut a, "COMMIT");
         waiting.join().expect("UPDATE should proceed once the lock is released");
     });
-    assert_eq!(number(&mut a, "SELECT v FROM locked WHERE id = 1"), 10, "UPDATE should use the committed value");
+    assert_eq!(query_number(&mut a, "SELECT v FROM locked WHERE id = 1"), 10, "UPDATE should use the committed value");
     // When two transactions insert the same key, the second waits for the first to finish.
     run(&mut a, "BEGIN");
     run(&mut a, "INSERT INTO locked VALUES (3, 1)");
@@ -326,31 +330,31 @@ fn locks_wait_and_time_out(world: &World) {
         let waiting = scope.spawn(|| b.query("INSERT INTO locked VALUES (3, 2)"));
         std::thread::sleep(Duration::from_millis(200));
         run(&mut a, "COMMIT");
-        let refusal = waiting.join().expect("thread should not panic").expect_err("duplicate key should be rejected");
-        assert_eq!(refusal.sqlstate(), Some("23505"), "{refusal}");
+        let error = waiting.join().expect("thread should not panic").expect_err("duplicate key should be rejected");
+        assert_eq!(error.sqlstate(), Some("23505"), "{error}");
     });
     // SELECT FOR UPDATE also locks the row.
     run(&mut a, "BEGIN");
     run(&mut a, "SELECT v FROM locked WHERE id = 1 FOR UPDATE");
     run(&mut b, "SET lock_timeout = '200ms'");
-    let refusal = b.query("UPDATE locked SET v = 0 WHERE id = 1").expect_err("row should be locked");
-    assert_eq!(refusal.sqlstate(), Some("55P03"), "{refusal}");
+    let error = b.query("UPDATE locked SET v = 0 WHERE id = 1").expect_err("row should be locked");
+    assert_eq!(error.sqlstate(), Some("55P03"), "{error}");
     run(&mut a, "ROLLBACK");
 }
 
-fn concurrent_inserts_respect_unique_constraint(world: &World) {
-    let mut client = world.connect();
-    run(&mut client, &format!("CREATE TABLE names (id int PRIMARY KEY, name text UNIQUE) {}", world.spread));
-    let won = AtomicI64::new(0);
+fn concurrent_inserts_respect_unique_constraint(fixture: &Fixture) {
+    let mut client = fixture.connect();
+    run(&mut client, &format!("CREATE TABLE names (id int PRIMARY KEY, name text UNIQUE) {}", fixture.spread));
+    let inserted = AtomicI64::new(0);
     std::thread::scope(|scope| {
         for thread in 0..4 {
-            let won = &won;
+            let inserted = &inserted;
             scope.spawn(move || {
-                let mut client = world.connect();
+                let mut client = fixture.connect();
                 for n in 0..40 {
                     let sql = format!("INSERT INTO names VALUES ({}, 'name {n}')", thread * 1000 + n);
                     match client.query(&sql) {
-                        Ok(_) => _ = won.fetch_add(1, Ordering::Relaxed),
+                        Ok(_) => _ = inserted.fetch_add(1, Ordering::Relaxed),
                         Err(e) => assert!(
                             e.sqlstate().is_some_and(|s| s == "23505" || is_transient(s)),
                             "expected a duplicate key or serialization error: {e}"
@@ -360,18 +364,18 @@ fn concurrent_inserts_respect_unique_constraint(world: &World) {
             });
         }
     });
-    assert_eq!(number(&mut client, "SELECT count(*) FROM names"), won.load(Ordering::Relaxed));
-    assert_eq!(number(&mut client, "SELECT count(DISTINCT name) FROM names"), won.load(Ordering::Relaxed));
+    assert_eq!(query_number(&mut client, "SELECT count(*) FROM names"), inserted.load(Ordering::Relaxed));
+    assert_eq!(query_number(&mut client, "SELECT count(DISTINCT name) FROM names"), inserted.load(Ordering::Relaxed));
 }
 
 const SPREAD: &str = "PARTITION BY HASH (id) WITH (fragments = 6, sites = 's1, s2, s3')";
 
-fn on_sites_of(server: &Atoll, test: impl Fn(&World)) {
-    let world = World { server, spread: SPREAD };
+fn run_with_three_sites(server: &Atoll, test: impl Fn(&Fixture)) {
+    let fixture = Fixture { server, spread: SPREAD };
     for n in 1..=3 {
-        run(&mut world.connect(), &format!("CREATE SITE s{n} ENGINE embedded"));
+        run(&mut fixture.connect(), &format!("CREATE SITE s{n} ENGINE embedded"));
     }
-    test(&world);
+    test(&fixture);
 }
 
 macro_rules! on_both {
@@ -380,21 +384,21 @@ macro_rules! on_both {
             $(#[test]
             fn $name() {
                 let server = super::PostgreSql::start();
-                super::$name(&super::World { server: &server, spread: "" });
+                super::$name(&super::Fixture { server: &server, spread: "" });
             })*
         }
 
         mod atoll {
             $(#[test]
             fn $name() {
-                super::on_sites_of(&super::Atoll::start(), super::$name);
+                super::run_with_three_sites(&super::Atoll::start(), super::$name);
             })*
         }
 
         mod atoll_with_result_cache {
             $(#[test]
             fn $name() {
-                super::on_sites_of(&super::Atoll::start().with_setting("SET atoll.cache_ttl = '10min'"), super::$name);
+                super::run_with_three_sites(&super::Atoll::start().with_setting("SET atoll.cache_ttl = '10min'"), super::$name);
             })*
         }
     };

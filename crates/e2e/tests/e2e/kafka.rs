@@ -3,9 +3,9 @@
 //!
 //! `ATOLL_KAFKA_CRASHES` sets the number of crashes in the last test. Each round sends 35,000 events.
 
-use atoll_e2e::asking::{becomes, connect, refused, rows, run};
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::server::{Atoll, PostgreSql};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 use rdkafka::ClientConfig;
 use rdkafka::mocking::MockCluster;
@@ -13,7 +13,7 @@ use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer as _, Threa
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 const STATE: &str = "SELECT waiting, rejected, last_error FROM atoll.consumers";
 
 type Kafka = MockCluster<'static, DefaultProducerContext>;
@@ -49,15 +49,15 @@ fn send(producer: &Producer, values: impl IntoIterator<Item = impl AsRef<[u8]>>)
         let record = BaseRecord::to("events").key(&value[..value.len().min(16)]).payload(value);
         producer.send(record).map_err(|(error, _)| error).expect("producer queue should have room");
     }
-    producer.flush(PATIENCE).expect("records should be delivered");
+    producer.flush(FLUSH_TIMEOUT).expect("records should be delivered");
 }
 
-fn number(n: impl std::fmt::Display) -> String {
+fn number_event(n: impl std::fmt::Display) -> String {
     format!("{{\"n\": {n}}}")
 }
 
 #[test]
-fn events_of_every_type_come_back_as_they_were_sent() {
+fn events_of_every_type_round_trip() {
     let (_kafka, _atoll, mut client) = start(3);
     let columns = "k text, i bigint, d numeric(30,4), f float8, b bytea, j jsonb, a text[], at timestamptz, span interval, yes bool";
     run(
@@ -74,12 +74,16 @@ fn events_of_every_type_come_back_as_they_were_sent() {
            (NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL) RETURNING *"#,
     );
     assert_eq!(rows(&mut client, "SELECT * FROM t ORDER BY event_id"), sent);
-    becomes(&mut client, "SELECT * FROM done ORDER BY id", &sent.iter().map(String::as_str).collect::<Vec<_>>());
-    becomes(&mut client, STATE, &["0,0,-"]);
+    await_query_result(
+        &mut client,
+        "SELECT * FROM done ORDER BY id",
+        &sent.iter().map(String::as_str).collect::<Vec<_>>(),
+    );
+    await_query_result(&mut client, STATE, &["0,0,-"]);
 }
 
 #[test]
-fn only_what_commits_is_sent_and_nothing_commits_beside_it() {
+fn publishes_only_committed_events_and_rejects_mixed_transactions() {
     let (_kafka, _atoll, mut client) = start(1);
     consume_numbers(&mut client);
     run(&mut client, "SET atoll.cache_ttl = '1 min'");
@@ -108,26 +112,26 @@ fn only_what_commits_is_sent_and_nothing_commits_beside_it() {
         ("DROP SITE bus", "2BP01"),
         ("CREATE SITE other ENGINE kafka OPTIONS (url 'localhost')", "22023"),
     ] {
-        assert_eq!(refused(&mut client, statement).0, sqlstate, "{statement}");
+        assert_eq!(expect_sql_error(&mut client, statement).0, sqlstate, "{statement}");
     }
     assert_eq!(rows(&mut client, "SELECT n FROM events"), ["2"]);
-    becomes(&mut client, "SELECT n FROM done", &["2"]);
+    await_query_result(&mut client, "SELECT n FROM done", &["2"]);
     run(&mut client, "DROP TOPIC events CASCADE; DROP SITE bus");
 }
 
 #[test]
-fn records_of_others_are_read_in_any_compression() {
+fn reads_external_records_with_any_compression() {
     let (kafka, _atoll, mut client) = start(2);
     consume_numbers(&mut client);
     for (n, codec) in (1..).zip(["gzip", "snappy", "lz4", "zstd"]) {
-        send(&producer(&kafka, ("compression.type", codec)), [number(n) + &" ".repeat(1000)]);
+        send(&producer(&kafka, ("compression.type", codec)), [number_event(n) + &" ".repeat(1000)]);
     }
-    becomes(&mut client, "SELECT n FROM done ORDER BY n", &["1", "2", "3", "4"]);
+    await_query_result(&mut client, "SELECT n FROM done ORDER BY n", &["1", "2", "3", "4"]);
     assert_eq!(rows(&mut client, "SELECT count(DISTINCT event_id) FROM events"), ["4"]);
 }
 
 #[test]
-fn bad_records_are_set_aside_and_tried_again() {
+fn invalid_records_are_dead_lettered_and_retried() {
     let (kafka, _atoll, mut client) = start(1);
     let values: [&[u8]; 9] = [
         b"{\"n\": 1}",
@@ -142,74 +146,74 @@ fn bad_records_are_set_aside_and_tried_again() {
     ];
     send(&producer(&kafka, ("acks", "all")), values);
     consume_numbers(&mut client);
-    becomes(&mut client, "SELECT n FROM done ORDER BY n", &["1", "4"]);
+    await_query_result(&mut client, "SELECT n FROM done ORDER BY n", &["1", "4"]);
     let rejected = rows(&mut client, "SELECT record_offset, left(sqlstate, 2) FROM atoll.rejected_c ORDER BY 1");
     assert_eq!(rejected, ["1,22", "2,22", "3,22", "4,23", "5,22", "6,22", "7,23"]);
     assert_eq!(rows(&mut client, "SELECT count(*), count(n) FROM events"), ["9,3"]);
     run(&mut client, "ALTER TABLE events ADD more int; ALTER TABLE done DROP CONSTRAINT positive");
     run(&mut client, "ALTER CONSUMER c RETRY");
-    becomes(&mut client, "SELECT n FROM done ORDER BY n", &["-3", "1", "2", "4"]);
-    becomes(&mut client, STATE, &["0,5,-"]);
+    await_query_result(&mut client, "SELECT n FROM done ORDER BY n", &["-3", "1", "2", "4"]);
+    await_query_result(&mut client, STATE, &["0,5,-"]);
     run(&mut client, "ALTER CONSUMER c RESTART");
-    becomes(&mut client, "SELECT count(*) FROM done", &["8"]);
+    await_query_result(&mut client, "SELECT count(*) FROM done", &["8"]);
     // After a seek past the end, the error suggests the end offset, so that no record is processed again.
     run(&mut client, "ALTER CONSUMER c SEEK PARTITION 0 TO 999");
-    becomes(&mut client, "SELECT last_error LIKE '%PARTITION 0 TO 9' FROM atoll.consumers", &["t"]);
-    assert_eq!(refused(&mut client, "ALTER CONSUMER c SEEK PARTITION 1 TO 0").0, "42704");
+    await_query_result(&mut client, "SELECT last_error LIKE '%PARTITION 0 TO 9' FROM atoll.consumers", &["t"]);
+    assert_eq!(expect_sql_error(&mut client, "ALTER CONSUMER c SEEK PARTITION 1 TO 0").0, "42704");
     run(&mut client, "DROP CONSUMER c");
     run(&mut client, "ALTER TOPIC events SET (unknown_fields = 'ignore'); ALTER TABLE events DROP more");
     assert_eq!(rows(&mut client, "SELECT count(n) FROM events"), ["4"]);
 }
 
 #[test]
-fn a_gap_stops_the_consumer_until_it_is_told_to_go_on() {
+fn offset_gap_stops_consumer_until_seek() {
     let (kafka, mut atoll, mut client) = start(1);
     consume_numbers(&mut client);
     run(&mut client, "INSERT INTO events VALUES (1)");
-    becomes(&mut client, "SELECT n FROM done", &["1"]);
+    await_query_result(&mut client, "SELECT n FROM done", &["1"]);
     atoll.kill();
-    send(&producer(&kafka, ("acks", "all")), (2..=20).map(|n| number(n) + &" ".repeat(600_000)));
+    send(&producer(&kafka, ("acks", "all")), (2..=20).map(|n| number_event(n) + &" ".repeat(600_000)));
     atoll.restart().expect("server should restart");
     let mut client = connect(&atoll);
-    becomes(&mut client, "SELECT last_error LIKE '%has lost records%' FROM atoll.consumers", &["t"]);
+    await_query_result(&mut client, "SELECT last_error LIKE '%has lost records%' FROM atoll.consumers", &["t"]);
     assert_eq!(rows(&mut client, "SELECT n FROM done"), ["1"]);
     let advice = rows(&mut client, "SELECT split_part(last_error, 'without them: ', 2) FROM atoll.consumers");
     run(&mut client, &advice[0]);
-    becomes(&mut client, "SELECT count(*), max(n) FROM done", &["9,20"]);
-    becomes(&mut client, STATE, &["0,0,-"]);
+    await_query_result(&mut client, "SELECT count(*), max(n) FROM done", &["9,20"]);
+    await_query_result(&mut client, STATE, &["0,0,-"]);
 }
 
 #[test]
-fn a_recreated_topic_stops_the_consumer_and_the_hint_reads_it_from_the_start() {
+fn recreated_topic_stops_consumer_and_hint_seeks_to_start() {
     let (_old, _atoll, mut client) = start(1);
     consume_numbers(&mut client);
     run(&mut client, "INSERT INTO events VALUES (1), (2), (3)");
-    becomes(&mut client, "SELECT count(*) FROM done", &["3"]);
+    await_query_result(&mut client, "SELECT count(*) FROM done", &["3"]);
     // The mock cannot delete a topic, so a second cluster provides the recreated topic.
     let new: Kafka = MockCluster::new(1).expect("mock cluster should start");
     new.create_topic("events", 1, 1).expect("should create the topic");
     let producer = producer(&new, ("acks", "all"));
-    send(&producer, [number(4)]);
+    send(&producer, [number_event(4)]);
     run(&mut client, &format!("ALTER SITE bus OPTIONS (SET url 'kafka://{}')", new.bootstrap_servers()));
-    becomes(&mut client, "SELECT last_error LIKE '%recreated%' FROM atoll.consumers", &["t"]);
+    await_query_result(&mut client, "SELECT last_error LIKE '%recreated%' FROM atoll.consumers", &["t"]);
     // The consumer stays stopped even after the new topic grows past its offset.
-    send(&producer, (5..=8).map(number));
-    becomes(&mut client, "SELECT last_error LIKE '%offsets 0 to 5%' FROM atoll.consumers", &["t"]);
+    send(&producer, (5..=8).map(number_event));
+    await_query_result(&mut client, "SELECT last_error LIKE '%offsets 0 to 5%' FROM atoll.consumers", &["t"]);
     let hint = rows(&mut client, "SELECT split_part(last_error, 'current records, run: ', 2) FROM atoll.consumers");
     assert_eq!(hint, ["ALTER CONSUMER c SEEK PARTITION 0 TO 0"]);
     run(&mut client, &hint[0]);
-    becomes(&mut client, "SELECT count(*), sum(n) FROM done", &["8,36"]);
-    becomes(&mut client, STATE, &["0,0,-"]);
+    await_query_result(&mut client, "SELECT count(*), sum(n) FROM done", &["8,36"]);
+    await_query_result(&mut client, STATE, &["0,0,-"]);
 }
 
 #[test]
-fn a_record_that_the_broker_rejects_is_a_definite_error() {
+fn record_rejected_by_broker_is_a_definite_error() {
     let (kafka, _atoll, mut client) = start(1);
     consume_numbers(&mut client);
     for code in [RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_RECORD, RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_TIMESTAMP]
     {
         kafka.request_errors(RDKafkaApiKey::Produce, &[code]);
-        assert_eq!(refused(&mut client, "INSERT INTO events VALUES (1)").0, "22023", "{code:?}");
+        assert_eq!(expect_sql_error(&mut client, "INSERT INTO events VALUES (1)").0, "22023", "{code:?}");
     }
     run(&mut client, "INSERT INTO events VALUES (2)");
     assert_eq!(rows(&mut client, "SELECT n FROM events"), ["2"]);
@@ -226,49 +230,53 @@ fn dead_letters_keep_their_keys() {
     let producer = producer(&kafka, ("acks", "all"));
     let tombstone = BaseRecord::<str, str>::to("events").key("gone");
     producer.send(tombstone).map_err(|(error, _)| error).expect("producer queue should have room");
-    producer.flush(PATIENCE).expect("record should be delivered");
+    producer.flush(FLUSH_TIMEOUT).expect("record should be delivered");
     let rejected = "SELECT record_key, reason LIKE '%tombstone%\"gone\"%', retry FROM atoll.rejected_c \
                     ORDER BY record_offset";
     let expected = ["\\x782c79,f,f", "\\x676f6e65,t,f"];
-    becomes(&mut client, rejected, &expected);
+    await_query_result(&mut client, rejected, &expected);
     run(&mut client, "ALTER CONSUMER c RETRY");
-    becomes(&mut client, rejected, &expected);
+    await_query_result(&mut client, rejected, &expected);
 }
 
 #[test]
-fn a_broker_that_is_down_and_a_topic_that_is_gone_are_told() {
+fn reports_unavailable_broker_and_missing_topic() {
     let (kafka, mut atoll, mut client) = start(1);
     consume_numbers(&mut client);
     kafka.broker_down(1).expect("broker should exist");
     atoll.restart().expect("server should start without its broker");
     let mut client = connect(&atoll);
-    let (sqlstate, message) = refused(&mut client, "INSERT INTO events VALUES (1)");
+    let (sqlstate, message) = expect_sql_error(&mut client, "INSERT INTO events VALUES (1)");
     assert!(sqlstate == "08006" && message.contains("\"bus\""), "{sqlstate} {message}");
-    becomes(&mut client, "SELECT last_error LIKE '%site \"bus\"%' FROM atoll.consumers", &["t"]);
+    await_query_result(&mut client, "SELECT last_error LIKE '%site \"bus\"%' FROM atoll.consumers", &["t"]);
     kafka.topic_error("events", RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART).expect("topic should exist");
     kafka.broker_up(1).expect("broker should exist");
-    becomes(&mut client, "SELECT last_error FROM atoll.consumers", &["site \"bus\" has no topic \"events\""]);
-    assert_eq!(refused(&mut client, "INSERT INTO events VALUES (2)").0, "42704");
+    await_query_result(
+        &mut client,
+        "SELECT last_error FROM atoll.consumers",
+        &["site \"bus\" has no topic \"events\""],
+    );
+    assert_eq!(expect_sql_error(&mut client, "INSERT INTO events VALUES (2)").0, "42704");
     kafka.topic_error("events", RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).expect("topic should exist");
     run(&mut client, "INSERT INTO events VALUES (3)");
-    becomes(&mut client, "SELECT n FROM done", &["3"]);
-    becomes(&mut client, STATE, &["0,0,-"]);
+    await_query_result(&mut client, "SELECT n FROM done", &["3"]);
+    await_query_result(&mut client, STATE, &["0,0,-"]);
 }
 
 #[test]
-fn events_are_sent_again_as_soon_as_the_broker_is_back() {
+fn publishing_resumes_as_soon_as_broker_returns() {
     let (kafka, _atoll, mut client) = start(4);
     consume_numbers(&mut client);
     for n in 1..=4 {
         run(&mut client, &format!("INSERT INTO events VALUES ({n})"));
-        becomes(&mut client, "SELECT count(*) FROM done", &[&n.to_string()]);
+        await_query_result(&mut client, "SELECT count(*) FROM done", &[&n.to_string()]);
         kafka.broker_down(1).and_then(|()| kafka.broker_up(1)).expect("broker should exist");
     }
 }
 
 #[test]
-fn each_record_counts_once_over_crashes_of_everything() {
-    const EACH: u64 = 35_000;
+fn records_are_processed_exactly_once_across_crashes() {
+    const EVENTS_PER_ROUND: u64 = 35_000;
     let crashes = std::env::var("ATOLL_KAFKA_CRASHES").ok().and_then(|n| n.parse().ok()).unwrap_or(6);
     let (kafka, mut atoll, mut client) = start(16);
     let (postgres, mut mariadb) = (PostgreSql::start(), MariaDb::start(&[]).expect("MariaDB should start"));
@@ -286,9 +294,9 @@ fn each_record_counts_once_over_crashes_of_everything() {
     for round in 0..crashes {
         let before = rows(&mut client, offsets).remove(0);
         let producer = producer(&kafka, ("enable.idempotence", "true"));
-        send(&producer, (round * EACH..(round + 1) * EACH).map(number));
+        send(&producer, (round * EVENTS_PER_ROUND..(round + 1) * EVENTS_PER_ROUND).map(number_event));
         // Wait until the consumer is processing this round's records.
-        becomes(&mut client, &format!("SELECT ({offsets}) > {before}"), &["t"]);
+        await_query_result(&mut client, &format!("SELECT ({offsets}) > {before}"), &["t"]);
         std::thread::sleep(Duration::from_millis(round * 13 % 40));
         match round % 3 {
             0 => atoll.restart().expect("Atoll should restart"),
@@ -300,7 +308,11 @@ fn each_record_counts_once_over_crashes_of_everything() {
         }
         client = connect(&atoll);
     }
-    let all = crashes * EACH;
-    becomes(&mut client, offsets, &[&all.to_string()]);
-    becomes(&mut client, "SELECT count(*), count(DISTINCT n), max(n) + 1 FROM done", &[&format!("{all},{all},{all}")]);
+    let all = crashes * EVENTS_PER_ROUND;
+    await_query_result(&mut client, offsets, &[&all.to_string()]);
+    await_query_result(
+        &mut client,
+        "SELECT count(*), count(DISTINCT n), max(n) + 1 FROM done",
+        &[&format!("{all},{all},{all}")],
+    );
 }

@@ -125,17 +125,17 @@ const ACYCLIC: &[&str] = &["node"];
 const ONE_VERSION: &[&str] = &["arrow", "datafusion", "sqlparser", "tokio", "postgres-protocol", "rustls"];
 
 /// The relevant parts of the output of `cargo metadata`.
-struct Tree {
+struct DependencyGraph {
     /// Maps the name of each workspace crate to its package ID.
-    ours: BTreeMap<String, String>,
+    workspace_crates: BTreeMap<String, String>,
     names: BTreeMap<String, String>,
     versions: BTreeMap<String, BTreeSet<String>>,
     /// Maps each package ID to its dependencies, excluding dev-dependencies.
-    uses: BTreeMap<String, Vec<String>>,
+    dependencies: BTreeMap<String, Vec<String>>,
 }
 
-impl Tree {
-    fn read() -> Result<Tree, Box<dyn std::error::Error>> {
+impl DependencyGraph {
+    fn read() -> Result<DependencyGraph, Box<dyn std::error::Error>> {
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let output = |args: &[&str]| -> Result<Vec<u8>, Box<dyn std::error::Error>> {
             let output = Command::new(&cargo).args(args).output()?;
@@ -155,12 +155,16 @@ impl Tree {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let members: BTreeSet<String> = list(&metadata["workspace_members"]).iter().map(text).collect();
-        let mut tree =
-            Tree { ours: BTreeMap::new(), names: BTreeMap::new(), versions: BTreeMap::new(), uses: BTreeMap::new() };
+        let mut tree = DependencyGraph {
+            workspace_crates: BTreeMap::new(),
+            names: BTreeMap::new(),
+            versions: BTreeMap::new(),
+            dependencies: BTreeMap::new(),
+        };
         for package in list(&metadata["packages"]) {
             let (id, name) = (text(&package["id"]), text(&package["name"]));
             if members.contains(&id) {
-                tree.ours.insert(name.clone(), id.clone());
+                tree.workspace_crates.insert(name.clone(), id.clone());
             }
             tree.versions.entry(name.clone()).or_default().insert(text(&package["version"]));
             tree.names.insert(id, name);
@@ -168,23 +172,23 @@ impl Tree {
         for node in list(&metadata["resolve"]["nodes"]) {
             let built = |dep: &&Value| list(&dep["dep_kinds"]).iter().any(|kind| kind["kind"] != "dev");
             let uses = list(&node["deps"]).iter().filter(built).map(|dep| text(&dep["pkg"])).collect();
-            tree.uses.insert(text(&node["id"]), uses);
+            tree.dependencies.insert(text(&node["id"]), uses);
         }
         Ok(tree)
     }
 
     /// Returns the direct dependencies of a workspace crate.
     fn direct(&self, name: &str) -> BTreeSet<&str> {
-        let uses = self.ours.get(name).and_then(|id| self.uses.get(id));
+        let uses = self.workspace_crates.get(name).and_then(|id| self.dependencies.get(id));
         uses.into_iter().flatten().filter_map(|id| self.names.get(id)).map(String::as_str).collect()
     }
 
     /// Returns the transitive dependencies of a workspace crate.
-    fn all(&self, name: &str) -> BTreeSet<&str> {
+    fn transitive(&self, name: &str) -> BTreeSet<&str> {
         let mut seen: BTreeSet<&str> = BTreeSet::new();
-        let mut next: Vec<&str> = self.ours.get(name).map(String::as_str).into_iter().collect();
+        let mut next: Vec<&str> = self.workspace_crates.get(name).map(String::as_str).into_iter().collect();
         while let Some(id) = next.pop() {
-            for used in self.uses.get(id).into_iter().flatten() {
+            for used in self.dependencies.get(id).into_iter().flatten() {
                 if seen.insert(used) {
                     next.push(used);
                 }
@@ -195,56 +199,61 @@ impl Tree {
 }
 
 /// Returns one error that lists all violations, if there are any.
-fn report(wrong: &[String]) -> TestResult {
-    if wrong.is_empty() { Ok(()) } else { Err(wrong.join("\n").into()) }
+fn report(violations: &[String]) -> TestResult {
+    if violations.is_empty() { Ok(()) } else { Err(violations.join("\n").into()) }
 }
 
 #[test]
-fn crates_use_only_what_lies_below_them() -> TestResult {
-    let tree = Tree::read()?;
-    let mut wrong = vec![];
-    for name in tree.ours.keys().filter(|name| ALLOWED.iter().all(|(known, _)| known != *name)) {
-        wrong.push(format!("{name} has no entry in ALLOWED"));
+fn crates_depend_only_on_lower_layers() -> TestResult {
+    let tree = DependencyGraph::read()?;
+    let mut violations = vec![];
+    for name in tree.workspace_crates.keys().filter(|name| ALLOWED.iter().all(|(known, _)| known != *name)) {
+        violations.push(format!("{name} has no entry in ALLOWED"));
     }
     for (name, allowed) in ALLOWED {
-        if !tree.ours.contains_key(*name) {
-            wrong.push(format!("ALLOWED lists {name}, which is not a workspace crate"));
+        if !tree.workspace_crates.contains_key(*name) {
+            violations.push(format!("ALLOWED lists {name}, which is not a workspace crate"));
             continue;
         }
         let direct = tree.direct(name);
-        let ours: BTreeSet<&str> = direct.iter().copied().filter(|used| tree.ours.contains_key(*used)).collect();
+        let internal: BTreeSet<&str> =
+            direct.iter().copied().filter(|used| tree.workspace_crates.contains_key(*used)).collect();
         let allowed: BTreeSet<&str> = allowed.iter().copied().collect();
-        wrong.extend(ours.difference(&allowed).map(|used| format!("{name} must not depend on {used}")));
-        wrong.extend(
-            allowed.difference(&ours).map(|used| format!("{name} no longer depends on {used}: remove it from ALLOWED")),
+        violations.extend(internal.difference(&allowed).map(|used| format!("{name} must not depend on {used}")));
+        violations.extend(
+            allowed
+                .difference(&internal)
+                .map(|used| format!("{name} no longer depends on {used}: remove it from ALLOWED")),
         );
     }
-    report(&wrong)
+    report(&violations)
 }
 
 #[test]
-fn heavy_dependencies_stay_where_they_are() -> TestResult {
-    let tree = Tree::read()?;
-    let mut wrong = vec![];
-    for (heavy, homes) in CONFINED {
+fn heavy_dependencies_are_confined() -> TestResult {
+    let tree = DependencyGraph::read()?;
+    let mut violations = vec![];
+    for (heavy, allowed) in CONFINED {
         if !tree.versions.contains_key(*heavy) {
-            wrong.push(format!("CONFINED lists {heavy}, which is unused"));
+            violations.push(format!("CONFINED lists {heavy}, which is unused"));
         }
-        for name in tree.ours.keys().filter(|name| !TOP_LAYER.contains(&name.as_str())) {
-            match (homes.contains(&name.as_str()), tree.all(name).contains(heavy)) {
-                (false, true) => wrong.push(format!("{name} must not depend on {heavy}, even transitively")),
-                (true, false) => wrong.push(format!("{name} no longer depends on {heavy}: remove it from CONFINED")),
+        for name in tree.workspace_crates.keys().filter(|name| !TOP_LAYER.contains(&name.as_str())) {
+            match (allowed.contains(&name.as_str()), tree.transitive(name).contains(heavy)) {
+                (false, true) => violations.push(format!("{name} must not depend on {heavy}, even transitively")),
+                (true, false) => {
+                    violations.push(format!("{name} no longer depends on {heavy}: remove it from CONFINED"))
+                }
                 _ => {}
             }
         }
     }
-    report(&wrong)
+    report(&violations)
 }
 
 #[test]
-fn shared_types_come_in_one_version() -> TestResult {
-    let tree = Tree::read()?;
-    let mut wrong = vec![];
+fn shared_dependencies_have_one_version() -> TestResult {
+    let tree = DependencyGraph::read()?;
+    let mut violations = vec![];
     for family in ONE_VERSION {
         let members: Vec<_> = tree
             .versions
@@ -252,10 +261,10 @@ fn shared_types_come_in_one_version() -> TestResult {
             .filter(|(name, _)| *name == family || name.strip_prefix(family).is_some_and(|rest| rest.starts_with('-')))
             .collect();
         if members.is_empty() {
-            wrong.push(format!("ONE_VERSION lists {family}, which is unused"));
+            violations.push(format!("ONE_VERSION lists {family}, which is unused"));
         }
         for (name, versions) in members.iter().filter(|(_, versions)| versions.len() > 1) {
-            wrong.push(format!("{name} is in the tree in several versions: {versions:?}"));
+            violations.push(format!("{name} is in the tree in several versions: {versions:?}"));
         }
     }
     // The crates in each of these families are released together and share types.
@@ -267,10 +276,10 @@ fn shared_types_come_in_one_version() -> TestResult {
             .flat_map(|(_, versions)| versions)
             .collect();
         if versions.len() != 1 {
-            wrong.push(format!("the {family} crates have different versions: {versions:?}"));
+            violations.push(format!("the {family} crates have different versions: {versions:?}"));
         }
     }
-    report(&wrong)
+    report(&violations)
 }
 
 /// Maps each top-level module to the top-level modules that it imports.

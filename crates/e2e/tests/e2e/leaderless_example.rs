@@ -10,12 +10,12 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
+type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
 /// A running script. Dropping it terminates the script, which stops its nodes.
-struct Running(Child);
+struct RunningScript(Child);
 
-impl Drop for Running {
+impl Drop for RunningScript {
     fn drop(&mut self) {
         if let Ok(id) = self.0.id().try_into() {
             let _ = kill(Pid::from_raw(id), Signal::SIGTERM);
@@ -25,11 +25,12 @@ impl Drop for Running {
 }
 
 /// Starts a script and reads its output until it is idle and waiting for Ctrl-C.
-fn start(script: &str, within: &Path) -> Outcome<(Running, String)> {
+fn start(script: &str, directory: &Path) -> TestResult<(RunningScript, String)> {
     let mut command = Command::new("timeout");
     command.args(["--kill-after=30", "180"]).arg(repository().join("examples/leaderless").join(script));
     command.env("ATOLL", atoll_command()?.get_program()).env("HTTP_PORT", free_port()?.to_string());
-    let mut running = Running(command.env("TMPDIR", within).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?);
+    let mut running =
+        RunningScript(command.env("TMPDIR", directory).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?);
     let mut printed = String::new();
     for line in BufReader::new(running.0.stdout.take().ok_or("stdout is not piped")?).lines() {
         printed += &(line? + "\n");
@@ -41,23 +42,23 @@ fn start(script: &str, within: &Path) -> Outcome<(Running, String)> {
 }
 
 #[test]
-fn both_sides_of_a_cut_take_writes() -> Outcome {
+fn both_sides_of_partition_accept_writes() -> TestResult {
     let directory = tempfile::tempdir()?;
     let (running, printed) = start("run", directory.path())?;
     let bare = printed.replace(' ', "");
-    let (cut, healed) = bare.split_once("Thecutishealed").ok_or(printed.clone())?;
+    let (cut, healed) = bare.split_once("Thepartitionishealed").ok_or(printed.clone())?;
     assert!(cut.contains("ann|tea|3") && cut.contains("ann|tea|5") && healed.contains("ann|tea|7"), "{printed}");
     assert!(healed.contains("1|buyblacktea|[{") && healed.contains("buygreentea"), "{printed}");
     assert!(healed.contains("p1|a|fromnode3|red") && healed.contains(r#"{"value":"fromnode1"}"#), "{printed}");
 
-    let mut answers = vec![];
+    let mut responses = vec![];
     for line in printed.lines().filter(|line| line.starts_with("  curl")) {
         let output = Command::new("bash").args(["-c", line]).env("no_proxy", "localhost").output()?;
-        let answer: Value = serde_json::from_slice(&output.stdout).map_err(|error| format!("{line}: {error}"))?;
-        assert!(answer["success"] != false, "{line}: {answer}");
-        answers.push(answer);
+        let response: Value = serde_json::from_slice(&output.stdout).map_err(|error| format!("{line}: {error}"))?;
+        assert!(response["success"] != false, "{line}: {response}");
+        responses.push(response);
     }
-    let [posted, listed, _, range, _, index, _, _, salted, split, merged, _] = &answers[..] else {
+    let [posted, listed, _, range, _, index, _, _, salted, split, merged, _] = &responses[..] else {
         return Err(printed.into());
     };
     assert!(posted["achieved"]["natural"].as_u64() >= Some(1), "{posted}");
@@ -73,7 +74,7 @@ fn both_sides_of_a_cut_take_writes() -> Outcome {
 }
 
 #[test]
-fn each_configuration_shows_its_part() -> Outcome {
+fn each_example_script_prints_expected_output() -> TestResult {
     for (script, shown) in [
         ("hash", r#""value":"v7""#),
         ("range", r#""value":"rice"}],"next":null"#),

@@ -21,21 +21,21 @@ fn text(output: &Output) -> String {
 }
 
 /// Runs `sql` on a new connection and returns its single value.
-fn one(server: &Atoll, sql: &str) -> String {
+fn query_scalar(server: &Atoll, sql: &str) -> String {
     let mut client = server.connect().expect("should connect");
-    let answer = client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
-    answer.scalar().unwrap_or_default().to_owned()
+    let reply = client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
+    reply.scalar().unwrap_or_default().to_owned()
 }
 
 /// A variant of the test file: its description, content, file extension and extra flags.
-type Form = (&'static str, Vec<u8>, &'static str, &'static [&'static str]);
+type FileVariant = (&'static str, Vec<u8>, &'static str, &'static [&'static str]);
 
-fn forms() -> Vec<Form> {
+fn file_variants() -> Vec<FileVariant> {
     let clean = format!("{HEADER}\n{}\n", ROWS.join("\n"));
     let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
     // Preserve the comma inside the quoted value when replacing the delimiter.
-    let delimited = |by: &str| clean.replace("Smith, Jo", "Smith@ Jo").replace(',', by).replace('@', ",");
-    let trailing = |text: &str, by: &str| text.replace('\n', &format!("{by}\n"));
+    let delimited = |delimiter: &str| clean.replace("Smith, Jo", "Smith@ Jo").replace(',', delimiter).replace('@', ",");
+    let trailing = |text: &str, delimiter: &str| text.replace('\n', &format!("{delimiter}\n"));
     let objects = "{\"id\": 1, \"name\": \"Zoë\", \"v\": 1.5},{\"id\": 2, \"name\": \"Smith, Jo\"},{\"id\": 3, \"name\": \"€\", \"v\": -2}";
     let bare = delimited("|").replacen(&HEADER.replace(',', "|"), "", 1).trim_start().to_owned();
     vec![
@@ -67,28 +67,28 @@ fn forms() -> Vec<Form> {
 }
 
 #[test]
-fn every_form_of_a_file_gives_the_rows_of_the_clean_one() {
+fn every_file_variant_loads_same_rows() {
     let server = Atoll::start();
-    one(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric)");
+    query_scalar(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric)");
     let directory = tempfile::tempdir().expect("should create a temporary directory");
-    for (form, bytes, extension, flags) in forms() {
+    for (variant, bytes, extension, flags) in file_variants() {
         let file = directory.path().join(format!("people.{extension}"));
         std::fs::write(&file, bytes).expect("should write the file");
-        one(&server, "TRUNCATE people");
+        query_scalar(&server, "TRUNCATE people");
         let output = load(&server).arg("people").arg(&file).args(flags).output().expect("command should run");
-        assert!(output.status.success(), "{form}: {}", text(&output));
-        let rows = one(
+        assert!(output.status.success(), "{variant}: {}", text(&output));
+        let rows = query_scalar(
             &server,
             "SELECT string_agg(concat_ws('/', id, name, coalesce(v::text, '-')), ' ' ORDER BY id) FROM people",
         );
-        assert_eq!(rows, "1/Zoë/1.5 2/Smith, Jo/- 3/€/-2", "{form}");
+        assert_eq!(rows, "1/Zoë/1.5 2/Smith, Jo/- 3/€/-2", "{variant}");
     }
 }
 
 #[test]
-fn what_cannot_be_read_is_named() {
+fn unreadable_file_error_names_the_cause() {
     let server = Atoll::start();
-    one(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric)");
+    query_scalar(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric)");
     let directory = tempfile::tempdir().expect("should create a temporary directory");
     for (name, bytes, flags, cause) in [
         ("delimiter.csv", &b"id/name\n1/a\n"[..], &[][..], "--delimiter"),
@@ -107,14 +107,17 @@ fn what_cannot_be_read_is_named() {
         assert!(text(&output).contains(cause), "{name}: {}", text(&output));
     }
     // The rows before the point where `cut.json` is truncated were loaded.
-    assert_eq!(one(&server, "SELECT string_agg(id::text, ' ') FROM people"), "1");
+    assert_eq!(query_scalar(&server, "SELECT string_agg(id::text, ' ') FROM people"), "1");
 }
 
 /// The expected rows of `people` after a successful load.
 const PEOPLE: &str = "1/Zoë/1234.5 2/€/-";
 
 fn people(server: &Atoll) -> String {
-    one(server, "SELECT string_agg(concat_ws('/', id, name, coalesce(v::text, '-')), ' ' ORDER BY id) FROM people")
+    query_scalar(
+        server,
+        "SELECT string_agg(concat_ws('/', id, name, coalesce(v::text, '-')), ' ' ORDER BY id) FROM people",
+    )
 }
 
 /// Empties `people` and loads `content` into it. Returns whether the load succeeded, and its output.
@@ -122,16 +125,16 @@ fn reload(server: &Atoll, format: &str, content: &[u8], flags: &str) -> (bool, S
     let directory = tempfile::tempdir().expect("should create a temporary directory");
     let file = directory.path().join(format!("people.{format}"));
     std::fs::write(&file, content).expect("should write the file");
-    one(server, "DELETE FROM people");
+    query_scalar(server, "DELETE FROM people");
     let output =
         load(server).arg("people").arg(&file).args(flags.split_whitespace()).output().expect("command should run");
     (output.status.success(), text(&output))
 }
 
 #[test]
-fn the_error_names_the_flag_that_loads_the_file() {
+fn error_suggests_flag_that_loads_the_file() {
     let server = Atoll::start();
-    one(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric)");
+    query_scalar(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric)");
     let cases: [(&str, &[u8], &str); 12] = [
         ("csv", b"id,name,v\r\n1,Zo\xeb,1234.5\r\n2,\x80,\r\n", "--encoding windows-1252"),
         (
@@ -162,7 +165,7 @@ fn the_error_names_the_flag_that_loads_the_file() {
 #[test]
 fn unambiguous_values_need_no_flag() {
     let server = Atoll::start();
-    one(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric)");
+    query_scalar(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric)");
     for (format, content) in [
         ("csv", "id,name,v\n1.0,Zoë,1234.5\n2.00,€,\n"),
         ("csv", "\"id\",\"name\",\"v\"\n\"1\",\"Zoë\",\"1234.5\"\n\"2\",\"€\",\"\"\n"),
@@ -179,9 +182,9 @@ fn unambiguous_values_need_no_flag() {
 }
 
 #[test]
-fn the_reject_file_has_the_rows_before_conversion() {
+fn reject_file_contains_unconverted_rows() {
     let server = Atoll::start();
-    one(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric CHECK (v > 0))");
+    query_scalar(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric CHECK (v > 0))");
     let directory = tempfile::tempdir().expect("should create a temporary directory");
     let file = directory.path().join("people.csv");
     std::fs::write(&file, "id;name;v\n1;a;-1\n2;b;2,5\n3;c;-3,5\n4;d;1.234\n5,5;e;5\n").expect("should write the file");
@@ -199,23 +202,23 @@ fn the_reject_file_has_the_rows_before_conversion() {
 
 /// Atoll's `numeric` supports neither NaN nor infinity, so rows with these values are rejected.
 #[test]
-fn a_number_that_the_table_cannot_hold_is_a_bad_row() {
+fn rejects_rows_with_unrepresentable_numbers() {
     let server = Atoll::start();
-    one(&server, "CREATE TABLE m (id int PRIMARY KEY, v numeric, d float8)");
+    query_scalar(&server, "CREATE TABLE m (id int PRIMARY KEY, v numeric, d float8)");
     let directory = tempfile::tempdir().expect("should create a temporary directory");
     let file = directory.path().join("m.csv");
     std::fs::write(&file, "id,v,d\n1,1,NaN\n2,NaN,1\n3,3,3\n4,-Infinity,1\n5,5,Infinity\n")
         .expect("should write the file");
     let output = load(&server).args(["--max-errors", "2", "m"]).arg(&file).output().expect("command should run");
     assert!(output.status.success(), "{}", text(&output));
-    assert_eq!(one(&server, "SELECT string_agg(id::text, ' ' ORDER BY id) FROM m"), "1 3 5");
+    assert_eq!(query_scalar(&server, "SELECT string_agg(id::text, ' ' ORDER BY id) FROM m"), "1 3 5");
     let rejects = std::fs::read_to_string(directory.path().join("m.csv.rej")).expect("reject file should exist");
     let rows: Vec<&str> = rejects.lines().skip(1).filter_map(|line| line.split(',').next()).collect();
     assert_eq!(rows, ["3", "5"], "{rejects}");
 }
 
 /// Starts a load that reads from stdin and commits every ten rows.
-fn begin(server: &Atoll) -> Child {
+fn start_streaming_load(server: &Atoll) -> Child {
     let mut command = load(server);
     command.args(["--batch-rows", "10", "--no-header", "--columns", "id,name", "people", "-"]);
     command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("command should start")
@@ -223,22 +226,22 @@ fn begin(server: &Atoll) -> Child {
 
 /// Interrupts a load that is waiting for input, either once and then closing the input, or twice. Returns its remaining
 /// output.
-fn interrupted(server: &Atoll, times: usize) -> String {
-    one(server, "TRUNCATE people");
-    let mut child = begin(server);
+fn interrupt_load(server: &Atoll, times: usize) -> String {
+    query_scalar(server, "TRUNCATE people");
+    let mut child = start_streaming_load(server);
     let mut input = child.stdin.take().expect("stdin should be piped");
     // Send more data than the loader samples to detect the format.
     let rows: String = (1..=20_005).map(|id| format!("{id},name\n")).collect();
     input.write_all(rows.as_bytes()).expect("should write to stdin");
-    while one(server, "SELECT count(*) >= 100 FROM people") != "t" {}
-    let mut said = BufReader::new(child.stderr.take().expect("stderr should be piped"));
+    while query_scalar(server, "SELECT count(*) >= 100 FROM people") != "t" {}
+    let mut stderr = BufReader::new(child.stderr.take().expect("stderr should be piped"));
     let id = child.id().to_string();
     let interrupt = || assert!(Command::new("kill").args(["-INT", &id]).status().is_ok_and(|s| s.success()));
     interrupt();
     let mut line = String::new();
     while !line.contains("once more") {
         line.clear();
-        assert!(said.read_line(&mut line).expect("text") > 0, "load should report that it is stopping");
+        assert!(stderr.read_line(&mut line).expect("text") > 0, "load should report that it is stopping");
     }
     if times == 2 {
         interrupt();
@@ -246,19 +249,19 @@ fn interrupted(server: &Atoll, times: usize) -> String {
         drop(input);
     }
     let mut rest = String::new();
-    said.read_to_string(&mut rest).expect("text");
+    stderr.read_to_string(&mut rest).expect("text");
     assert_eq!(child.wait().expect("load should exit").code(), Some(1), "{rest}");
     rest
 }
 
 #[test]
-fn an_interrupted_load_says_what_is_in_the_table() {
+fn interrupted_load_reports_loaded_rows() {
     let server = Atoll::start();
-    one(&server, "CREATE TABLE people (id int PRIMARY KEY, name text)");
+    query_scalar(&server, "CREATE TABLE people (id int PRIMARY KEY, name text)");
     for times in [1, 2] {
-        let said = interrupted(&server, times);
+        let stderr = interrupt_load(&server, times);
         let number = |before: &str| {
-            let after = said.split_once(before).unwrap_or_else(|| panic!("\"{before}\" is missing from {said}")).1;
+            let after = stderr.split_once(before).unwrap_or_else(|| panic!("\"{before}\" is missing from {stderr}")).1;
             after
                 .split(|c: char| !c.is_ascii_digit())
                 .next()
@@ -267,21 +270,21 @@ fn an_interrupted_load_says_what_is_in_the_table() {
                 .expect("should be a number")
         };
         let next = number("continue with --from-line ");
-        assert_eq!(next, number("nothing from line "), "{said}");
+        assert_eq!(next, number("nothing from line "), "{stderr}");
         // The message lists any rows whose outcome is unknown. All other rows before that line are in the table.
-        let missing = one(&server, &format!("SELECT {next} - 1 - count(*) FROM people"))
+        let missing = query_scalar(&server, &format!("SELECT {next} - 1 - count(*) FROM people"))
             .parse::<u64>()
             .expect("should be a number");
-        assert_eq!(one(&server, &format!("SELECT count(*) FROM people WHERE id >= {next}")), "0", "{said}");
-        assert!(missing == 0 || said.contains("may or may not be"), "{missing} missing: {said}");
-        assert!(times == 2 || missing == 0, "{said}");
+        assert_eq!(query_scalar(&server, &format!("SELECT count(*) FROM people WHERE id >= {next}")), "0", "{stderr}");
+        assert!(missing == 0 || stderr.contains("may or may not be"), "{missing} missing: {stderr}");
+        assert!(times == 2 || missing == 0, "{stderr}");
     }
 }
 
 #[test]
-fn a_directory_has_a_file_for_each_table() {
+fn loads_directory_with_files_named_after_tables() {
     let server = Atoll::start();
-    one(
+    query_scalar(
         &server,
         "CREATE TABLE zones (id int PRIMARY KEY); CREATE TABLE areas (id int PRIMARY KEY, zone int REFERENCES zones)",
     );
@@ -296,17 +299,17 @@ fn a_directory_has_a_file_for_each_table() {
     write("notes.csv", "id\n1\n");
     let output = run();
     assert!(!output.status.success() && text(&output).contains("table notes does not exist"), "{}", text(&output));
-    assert_eq!(one(&server, "SELECT count(*) FROM zones"), "0");
+    assert_eq!(query_scalar(&server, "SELECT count(*) FROM zones"), "0");
     std::fs::remove_file(directory.path().join("notes.csv")).expect("should remove the file");
     let output = run();
     assert!(output.status.success(), "{}", text(&output));
-    assert_eq!(one(&server, "SELECT count(*) || '/' || (SELECT count(*) FROM areas) FROM zones"), "2/1");
+    assert_eq!(query_scalar(&server, "SELECT count(*) || '/' || (SELECT count(*) FROM areas) FROM zones"), "2/1");
 }
 
 #[test]
-fn ambiguous_dates_get_a_warning_unless_their_order_is_given() {
+fn warns_about_ambiguous_dates_unless_order_is_given() {
     let server = Atoll::start();
-    one(&server, "CREATE TABLE births (id int PRIMARY KEY, born date)");
+    query_scalar(&server, "CREATE TABLE births (id int PRIMARY KEY, born date)");
     let directory = tempfile::tempdir().expect("should create a temporary directory");
     let cases: [(&str, &str, &[&str], &str, bool); 6] = [
         ("csv", "id;born\n1;02.01.2001\n", &[], "2001-02-01", true),
@@ -319,10 +322,10 @@ fn ambiguous_dates_get_a_warning_unless_their_order_is_given() {
     for (extension, content, flags, born, warns) in cases {
         let file = directory.path().join(format!("births.{extension}"));
         std::fs::write(&file, content).expect("should write the file");
-        one(&server, "TRUNCATE births");
+        query_scalar(&server, "TRUNCATE births");
         let output = load(&server).arg("births").arg(&file).args(flags).output().expect("command should run");
         assert!(output.status.success(), "{content:?} {flags:?}: {}", text(&output));
         assert_eq!(text(&output).contains("--date-order"), warns, "{content:?} {flags:?}: {}", text(&output));
-        assert_eq!(one(&server, "SELECT born FROM births WHERE id = 1"), born, "{content:?} {flags:?}");
+        assert_eq!(query_scalar(&server, "SELECT born FROM births WHERE id = 1"), born, "{content:?} {flags:?}");
     }
 }

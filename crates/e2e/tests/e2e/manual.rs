@@ -23,7 +23,7 @@ fn subcommands() -> TestResult<Vec<String>> {
 }
 
 #[test]
-fn the_version_is_followed_by_the_commit_if_known() -> TestResult {
+fn version_includes_commit_if_known() -> TestResult {
     let line = stdout(atoll_command()?.arg("--version"))?;
     let rest = line.trim_end().strip_prefix(concat!("atoll ", env!("CARGO_PKG_VERSION"))).ok_or(line.as_str())?;
     let commit = rest.strip_prefix(" (").and_then(|rest| rest.strip_suffix(')'));
@@ -60,8 +60,8 @@ fn man_pages_name_variables_but_not_their_values() -> TestResult {
     }
     assert!(fs::read_to_string(dir.join("atoll-serve.1"))?.contains("ATOLL_DATA"));
 
-    let refused = atoll_command()?.args(["man", "--dir"]).arg(dir.join("atoll.1")).output()?;
-    assert_eq!(refused.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("atoll.1"));
+    let failure = atoll_command()?.args(["man", "--dir"]).arg(dir.join("atoll.1")).output()?;
+    assert_eq!(failure.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&failure.stderr).contains("atoll.1"));
     Ok(())
 }

@@ -18,7 +18,7 @@ fn atoll_config_shows_derived_and_explicit_sizes() -> TestResult {
 }
 
 #[test]
-fn the_log_states_the_memory_sizes() -> TestResult {
+fn log_reports_memory_sizes() -> TestResult {
     let atoll = Atoll::start();
     let log = std::fs::read_to_string(atoll.log())?;
     assert!(log.contains("memory sizes total=2 GiB queries=512 MiB columns=512 MiB blocks=128 MiB"), "{log}");

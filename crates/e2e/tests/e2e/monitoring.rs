@@ -2,19 +2,19 @@
 //!
 //! Prometheus scrapes a server under load, and every dashboard and alert expression must return data.
 
-use atoll_e2e::asking::{connect, run};
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::disk::SmallDisk;
 use atoll_e2e::http::request;
 use atoll_e2e::server::{Atoll, Server, atoll_command, free_port};
+use atoll_e2e::sql_helpers::{connect, run};
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-type Outcome = Result<(), Box<dyn std::error::Error>>;
+type TestResult = Result<(), Box<dyn std::error::Error>>;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Prometheus(Child);
 
@@ -32,7 +32,7 @@ fn expressions(text: &str, name: &str) -> Vec<String> {
 }
 
 /// Strips the comparison and label filters from an alert condition, so that it returns data on a healthy server.
-fn calm(condition: &str) -> String {
+fn strip_alert_threshold(condition: &str) -> String {
     let measured = condition.rsplit_once(['>', '=']).map_or(condition, |(measured, _)| measured);
     let (mut out, mut depth) = (String::new(), 0);
     for c in measured.trim_end_matches(['=', ' ']).chars() {
@@ -46,7 +46,7 @@ fn calm(condition: &str) -> String {
 }
 
 /// Generates one of each kind of event that the metrics count.
-fn load(atoll: &dyn Server, http: SocketAddr, round: usize) -> Outcome {
+fn generate_load(atoll: &dyn Server, http: SocketAddr, round: usize) -> TestResult {
     let mut client = connect(atoll);
     for _ in 0..3 {
         client.query("SELECT count(*) FROM posts")?;
@@ -57,26 +57,26 @@ fn load(atoll: &dyn Server, http: SocketAddr, round: usize) -> Outcome {
     request(http, &["GET /posts/1"], &[])?;
     // The consumer fails on the second event.
     client.query(&format!("INSERT INTO events VALUES ({round}), (NULL)"))?;
-    let nobody = format!("postgres://nobody:wrong@{}/atoll", atoll.address());
-    assert!(!atoll_command()?.args(["sql", "-c", "SELECT 1", &nobody]).output()?.status.success());
+    let invalid_login_url = format!("postgres://nobody:wrong@{}/atoll", atoll.address());
+    assert!(!atoll_command()?.args(["sql", "-c", "SELECT 1", &invalid_login_url]).output()?.status.success());
     Ok(())
 }
 
 #[test]
-fn every_panel_and_alert_has_an_answer() -> Outcome {
+fn every_panel_and_alert_returns_data() -> TestResult {
     let atoll = Atoll::start();
     check_panels_and_alerts(&atoll, &[atoll.http_address()])
 }
 
 #[test]
-fn every_panel_and_alert_has_an_answer_in_a_cluster() -> Outcome {
+fn every_panel_and_alert_returns_data_in_cluster() -> TestResult {
     let cluster = Cluster::start(3);
     check_panels_and_alerts(cluster.node(1), &[1, 2, 3].map(|id| cluster.node(id).http_address()))
 }
 
 /// Checks that every panel and alert expression returns data. `targets` are the HTTP addresses of all nodes. The first
 /// belongs to `atoll`, which receives the load.
-fn check_panels_and_alerts(atoll: &dyn Server, targets: &[SocketAddr]) -> Outcome {
+fn check_panels_and_alerts(atoll: &dyn Server, targets: &[SocketAddr]) -> TestResult {
     let Some(program) = std::env::var_os("ATOLL_TEST_PROMETHEUS").filter(|path| fs::exists(path).unwrap_or(false))
     else {
         return Ok(());
@@ -94,38 +94,39 @@ fn check_panels_and_alerts(atoll: &dyn Server, targets: &[SocketAddr]) -> Outcom
 
     let monitoring = atoll_e2e::repository().join("monitoring");
     let directory = tempfile::Builder::new().prefix("atoll-prometheus-").tempdir()?;
-    let within = |name: &str| directory.path().join(name);
+    let temp_path = |name: &str| directory.path().join(name);
     let config = fs::read_to_string(monitoring.join("prometheus.yml"))?;
     let addresses: Vec<String> = targets.iter().map(|target| format!("'{target}'")).collect();
     let config = config.replace("'127.0.0.1:8080'", &addresses.join(", ")).replace("15s", "1s");
-    fs::write(within("prometheus.yml"), config)?;
+    fs::write(temp_path("prometheus.yml"), config)?;
     let alerts = fs::read_to_string(monitoring.join("alerts.yml"))?;
-    fs::write(within("alerts.yml"), &alerts)?;
+    fs::write(temp_path("alerts.yml"), &alerts)?;
     let address: SocketAddr = (Ipv4Addr::LOCALHOST, free_port()?).into();
     let mut command = Command::new(program);
-    command.arg(format!("--config.file={}", within("prometheus.yml").display()));
-    command.arg(format!("--storage.tsdb.path={}", within("data").display()));
+    command.arg(format!("--config.file={}", temp_path("prometheus.yml").display()));
+    command.arg(format!("--storage.tsdb.path={}", temp_path("data").display()));
     command.arg(format!("--web.listen-address={address}"));
-    let log = File::create(within("log"))?;
+    let log = File::create(temp_path("log"))?;
     let _prometheus = Prometheus(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?);
 
     let dashboard = fs::read_to_string(monitoring.join("grafana.json"))?;
     let panels = expressions(&dashboard, "\"expr\":");
     let panels = panels.into_iter().map(|expression| expression.replace("$__rate_interval", "1m"));
     let conditions = expressions(&alerts, "expr:");
-    let mut open: Vec<String> = panels.chain(conditions.iter().map(|condition| calm(condition))).collect();
+    let mut pending: Vec<String> =
+        panels.chain(conditions.iter().map(|condition| strip_alert_threshold(condition))).collect();
     // A standalone server has no node metrics.
-    open.retain(|expression| targets.len() > 1 || !expression.contains("atoll_node_"));
-    assert!(open.len() > 20, "{open:?}");
+    pending.retain(|expression| targets.len() > 1 || !expression.contains("atoll_node_"));
+    assert!(pending.len() > 20, "{pending:?}");
     let began = Instant::now();
     for round in 1.. {
-        load(atoll, targets[0], round)?;
-        open.retain(|expression| !is_answered(address, expression));
-        if open.is_empty() {
+        generate_load(atoll, targets[0], round)?;
+        pending.retain(|expression| !returns_data(address, expression));
+        if pending.is_empty() {
             break;
         }
-        let log = || fs::read_to_string(within("log")).unwrap_or_default();
-        assert!(began.elapsed() < PATIENCE, "expressions without data: {open:#?}\n{}", log());
+        let log = || fs::read_to_string(temp_path("log")).unwrap_or_default();
+        assert!(began.elapsed() < TIMEOUT, "expressions without data: {pending:#?}\n{}", log());
         std::thread::sleep(Duration::from_millis(500));
     }
     let rules = String::from_utf8(request(address, &["GET /api/v1/rules"], &[])?.body)?;
@@ -134,23 +135,23 @@ fn check_panels_and_alerts(atoll: &dyn Server, targets: &[SocketAddr]) -> Outcom
     Ok(())
 }
 
-fn is_answered(prometheus: SocketAddr, expression: &str) -> bool {
+fn returns_data(prometheus: SocketAddr, expression: &str) -> bool {
     let encoded: String = expression.bytes().map(|byte| format!("%{byte:02X}")).collect();
-    let Ok(answer) = request(prometheus, &[&format!("GET /api/v1/query?query={encoded}")], &[]) else { return false };
-    let text = String::from_utf8_lossy(&answer.body);
-    assert!(answer.status == 200 || answer.status == 503, "{expression}: {text}");
-    answer.status == 200 && !text.contains("\"result\":[]")
+    let Ok(response) = request(prometheus, &[&format!("GET /api/v1/query?query={encoded}")], &[]) else { return false };
+    let text = String::from_utf8_lossy(&response.body);
+    assert!(response.status == 200 || response.status == 503, "{expression}: {text}");
+    response.status == 200 && !text.contains("\"result\":[]")
 }
 
 /// Scrapes a server until its metrics satisfy `condition`.
-fn await_metrics(http: SocketAddr, condition: impl Fn(&str) -> bool) -> Outcome {
+fn await_metrics(http: SocketAddr, condition: impl Fn(&str) -> bool) -> TestResult {
     let began = Instant::now();
     loop {
         let text = String::from_utf8(request(http, &["GET /metrics"], &[])?.body)?;
         if condition(&text) {
             return Ok(());
         }
-        assert!(began.elapsed() < PATIENCE, "{text}");
+        assert!(began.elapsed() < TIMEOUT, "{text}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -160,7 +161,7 @@ fn has_line(text: &str, expected: &str) -> bool {
 }
 
 #[test]
-fn every_node_exports_storage_table_and_transaction_gauges() -> Outcome {
+fn every_node_exports_storage_table_and_transaction_gauges() -> TestResult {
     let cluster = Cluster::start(3);
     let mut client = connect(cluster.node(2));
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY) PARTITION BY HASH (id) WITH (fragments = 6)");
@@ -180,7 +181,7 @@ fn every_node_exports_storage_table_and_transaction_gauges() -> Outcome {
 }
 
 #[test]
-fn a_dropped_or_renamed_table_leaves_no_gauges() -> Outcome {
+fn dropping_or_renaming_table_removes_its_gauges() -> TestResult {
     let atoll = Atoll::start();
     let (mut client, http) = (connect(&atoll), atoll.http_address());
     run(&mut client, "CREATE TABLE old_name (id int PRIMARY KEY)");
@@ -192,7 +193,7 @@ fn a_dropped_or_renamed_table_leaves_no_gauges() -> Outcome {
 }
 
 #[test]
-fn the_disk_full_gauge_of_a_node_follows_its_free_space() -> Outcome {
+fn disk_full_gauge_follows_free_space() -> TestResult {
     let Some(disk) = SmallDisk::mount(512) else {
         println!("SKIPPED: permission denied to mount a small file system; run as root");
         return Ok(());

@@ -121,7 +121,7 @@ fn every_asset_of_the_debian_package_exists() -> TestResult {
 }
 
 #[test]
-fn the_packaged_configuration_changes_only_the_paths() -> TestResult {
+fn packaged_configuration_changes_only_paths() -> TestResult {
     let prefix = generate()?;
     let file = prefix.path().join("share/doc/atoll/atoll.toml");
     let packaged = run(atoll_command()?.args(["config", "--config"]).arg(file))?;
@@ -135,7 +135,7 @@ fn the_packaged_configuration_changes_only_the_paths() -> TestResult {
 }
 
 #[test]
-fn the_unit_starts_a_server_that_reports_readiness_and_stopping() -> TestResult {
+fn unit_starts_server_that_reports_ready_and_stopping() -> TestResult {
     let prefix = generate()?;
     let root = prefix.path().to_str().ok_or("the path is not UTF-8")?;
     let relocate = |text: &str| text.replace("/etc/atoll", root).replace("/var/lib/atoll", &format!("{root}/data"));
@@ -170,7 +170,7 @@ fn the_unit_starts_a_server_that_reports_readiness_and_stopping() -> TestResult 
 }
 
 #[test]
-fn a_node_that_waits_for_its_cluster_is_ready_and_says_so() -> TestResult {
+fn node_waiting_for_cluster_reports_ready_with_status() -> TestResult {
     let addresses = [free_address()?.to_string(), free_address()?.to_string()];
     let command = |subcommand: &str, id: usize| -> TestResult<Command> {
         let mut command = atoll_command()?;
@@ -191,7 +191,7 @@ fn a_node_that_waits_for_its_cluster_is_ready_and_says_so() -> TestResult {
 }
 
 #[test]
-fn the_server_of_an_application_does_not_notify() -> TestResult {
+fn application_server_does_not_notify_systemd() -> TestResult {
     let directory = tempfile::tempdir()?;
     let notifications = NotifySocket::bind(directory.path())?;
     let (sql, http) = (free_address()?, free_address()?);

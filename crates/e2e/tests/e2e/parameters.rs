@@ -1,9 +1,9 @@
 //! Tests for parameters passed through EXECUTE, the extended protocol and HTTP. No value may crash the server or be
 //! altered.
 
-use atoll_e2e::asking::{connect, rows, run};
 use atoll_e2e::http::request;
 use atoll_e2e::server::Atoll;
+use atoll_e2e::sql_helpers::{connect, rows, run};
 use atoll_e2e::wire::{Client, Error, Reply};
 use serde_json::{Value, json};
 
@@ -12,14 +12,14 @@ const DATE: u32 = 1082;
 const TIMESTAMP: u32 = 1114;
 
 /// A parameter's type name and OID, and its value in text and in binary format.
-type Edge = (&'static str, u32, &'static str, Vec<u8>);
+type EdgeCase = (&'static str, u32, &'static str, Vec<u8>);
 
 /// Encodes a `numeric` in binary format. The digits are in base 10,000.
 fn numeric(weight: i16, sign: i16, digits: &[i16]) -> Vec<u8> {
     [digits.len() as i16, weight, sign, 0].iter().chain(digits).flat_map(|n| n.to_be_bytes()).collect()
 }
 
-fn edges() -> Vec<Edge> {
+fn edge_cases() -> Vec<EdgeCase> {
     let float8 = |text, value: f64| ("float8", 701, text, value.to_be_bytes().to_vec());
     let float4 = |text, value: f32| ("float4", 700, text, value.to_be_bytes().to_vec());
     let nan_array = [[1, 0, 701, 1, 1, 8].map(i32::to_be_bytes).concat(), f64::NAN.to_be_bytes().to_vec()].concat();
@@ -69,7 +69,11 @@ const COLUMNS: [(&str, &str); 13] = [
 ];
 
 /// Runs a statement with PREPARE and EXECUTE, then with the extended protocol in text and in binary format.
-fn by_each_protocol(client: &mut Client, sql: &str, (ty, oid, text, binary): &Edge) -> [Result<Reply, Error>; 3] {
+fn run_with_each_protocol(
+    client: &mut Client,
+    sql: &str,
+    (ty, oid, text, binary): &EdgeCase,
+) -> [Result<Reply, Error>; 3] {
     let executed = client.query(&format!("DEALLOCATE ALL; PREPARE p({ty}) AS {sql}"));
     [
         executed.and_then(|_| client.query(&format!("EXECUTE p('{text}')"))),
@@ -79,21 +83,22 @@ fn by_each_protocol(client: &mut Client, sql: &str, (ty, oid, text, binary): &Ed
 }
 
 #[track_caller]
-fn assert_scalar(client: &mut Client, sql: &str, parameter: &Edge, expected: &str) {
-    for (protocol, reply) in by_each_protocol(client, sql, parameter).into_iter().enumerate() {
+fn assert_scalar(client: &mut Client, sql: &str, parameter: &EdgeCase, expected: &str) {
+    for (protocol, reply) in run_with_each_protocol(client, sql, parameter).into_iter().enumerate() {
         let reply = reply.unwrap_or_else(|e| panic!("{sql}, protocol {protocol}: {e}"));
         assert_eq!(reply.scalar(), Some(expected), "{sql}, protocol {protocol}");
     }
 }
 
 fn send(atoll: &Atoll, line: &str, body: &Value) {
-    let answer = request(atoll.http_address(), &[line, "Content-Type: application/json"], body.to_string().as_bytes());
-    let answer = answer.unwrap_or_else(|e| panic!("{line}: {e}"));
-    assert!(answer.status < 300, "{line}: {}", String::from_utf8_lossy(&answer.body));
+    let response =
+        request(atoll.http_address(), &[line, "Content-Type: application/json"], body.to_string().as_bytes());
+    let response = response.unwrap_or_else(|e| panic!("{line}: {e}"));
+    assert!(response.status < 300, "{line}: {}", String::from_utf8_lossy(&response.body));
 }
 
 #[test]
-fn no_parameter_value_ends_the_connection() {
+fn no_parameter_value_breaks_connection() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(&mut client, "SET synchronous_commit = off");
@@ -104,9 +109,9 @@ fn no_parameter_value_ends_the_connection() {
         statements.push(format!("SELECT id FROM t{at} WHERE c <= $1"));
         statements.push(format!("UPDATE t{at} SET c = $1 WHERE id > 0"));
     }
-    for edge in edges() {
+    for edge in edge_cases() {
         for sql in &statements {
-            for reply in by_each_protocol(&mut client, sql, &edge) {
+            for reply in run_with_each_protocol(&mut client, sql, &edge) {
                 if let Err(Error::Io(e)) = reply {
                     panic!("{sql} with {} '{}': {e}\n{}", edge.0, edge.2, atoll.log_tail());
                 }

@@ -3,9 +3,9 @@
 
 use atoll_client::tokio_postgres::{Config, NoTls};
 use atoll_client::{Key, Options};
-use atoll_e2e::asking::{refused, rows, run};
 use atoll_e2e::http::request;
 use atoll_e2e::server::{Atoll, Server as _};
+use atoll_e2e::sql_helpers::{expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,7 @@ fn get(atoll: &Atoll, path: &str) -> String {
 }
 
 /// Waits until the log contains `text`, and returns the log.
-fn log_with(atoll: &Atoll, text: &str) -> String {
+fn wait_for_log(atoll: &Atoll, text: &str) -> String {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
         let log = std::fs::read_to_string(atoll.log()).unwrap_or_default();
@@ -47,7 +47,11 @@ fn only_administrators_shadow_built_in_routes() {
     run(&mut admin, SECRETS);
     for route in ["POST '/data/secrets'", "GET '/data/secrets/1'", "POST '/cluster/actions/rebalance'"] {
         for create in ["CREATE", "CREATE OR REPLACE"] {
-            assert_eq!(refused(&mut ann, &format!("{create} ENDPOINT {route} AS SELECT 1")).0, "42501", "{route}");
+            assert_eq!(
+                expect_sql_error(&mut ann, &format!("{create} ENDPOINT {route} AS SELECT 1")).0,
+                "42501",
+                "{route}"
+            );
         }
     }
     run(&mut ann, "CREATE ENDPOINT GET '/database/secrets' AS SELECT 1");
@@ -59,12 +63,16 @@ fn only_administrators_shadow_built_in_routes() {
     assert!(get(&atoll, "/%64ata/secrets/1").contains("genuine"));
 
     for path in ["/api/../query", "/api/./x", "/api/%2e%2e/query"] {
-        assert_eq!(refused(&mut admin, &format!("CREATE ENDPOINT POST '{path}' AS SELECT 1")).0, "42601", "{path}");
+        assert_eq!(
+            expect_sql_error(&mut admin, &format!("CREATE ENDPOINT POST '{path}' AS SELECT 1")).0,
+            "42601",
+            "{path}"
+        );
     }
 }
 
 #[test]
-fn an_endpoint_is_disabled_while_its_owner_is_no_administrator() {
+fn shadowing_endpoint_is_disabled_while_owner_is_not_administrator() {
     let (mut atoll, mut admin, mut ann) = start();
     run(&mut admin, SECRETS);
     run(&mut admin, "CREATE ROLE atoll_admin; CREATE ROLE bob; GRANT atoll_admin TO ann");
@@ -87,17 +95,17 @@ fn an_endpoint_is_disabled_while_its_owner_is_no_administrator() {
     }
 
     run(&mut admin, "REVOKE atoll_admin FROM ann");
-    assert_eq!(refused(&mut ann, "CREATE OR REPLACE ENDPOINT GET '/data/secrets/1' AS SELECT 2").0, "42501");
+    assert_eq!(expect_sql_error(&mut ann, "CREATE OR REPLACE ENDPOINT GET '/data/secrets/1' AS SELECT 2").0, "42501");
     drop((admin, ann));
     atoll.terminate().expect("server should stop cleanly");
     std::fs::remove_file(atoll.log()).expect("log file should exist");
     atoll.restart().expect("catalog with a disabled endpoint should load");
-    log_with(&atoll, warning);
+    wait_for_log(&atoll, warning);
     assert!(get(&atoll, "/data/secrets/1").contains("genuine"));
 }
 
 #[test]
-fn the_first_foreign_key_to_blobs_needs_references() {
+fn first_foreign_key_to_blobs_requires_references_privilege() {
     let (_atoll, mut admin, mut ann) = start();
     run(&mut ann, "CREATE TABLE t (id int PRIMARY KEY, picture text)");
     let statements = [
@@ -106,7 +114,7 @@ fn the_first_foreign_key_to_blobs_needs_references() {
         "ALTER TABLE t ADD COLUMN film text REFERENCES atoll.blobs",
     ];
     for sql in statements {
-        assert_eq!(refused(&mut ann, sql).0, "42501", "{sql}");
+        assert_eq!(expect_sql_error(&mut ann, sql).0, "42501", "{sql}");
     }
     run(&mut admin, "GRANT REFERENCES ON atoll.blobs TO ann");
     for sql in statements {
@@ -128,7 +136,7 @@ fn split_and_salt(admin: &mut Client) {
 }
 
 #[test]
-fn bounds_from_rows_need_select() {
+fn bounds_derived_from_rows_require_select_privilege() {
     let (_atoll, mut admin, mut ann) = start();
     split_and_salt(&mut admin);
     for sql in [
@@ -166,7 +174,7 @@ fn bounds_from_rows_need_select() {
 }
 
 #[tokio::test]
-async fn the_driver_writes_without_seeing_bounds() -> Result<(), Box<dyn std::error::Error>> {
+async fn driver_writes_without_seeing_bounds() -> Result<(), Box<dyn std::error::Error>> {
     let (atoll, mut admin, _) = start();
     split_and_salt(&mut admin);
     run(&mut admin, "GRANT INSERT ON t TO ann");
@@ -189,6 +197,6 @@ async fn names_cannot_forge_log_lines() {
     let mut config: Config = atoll.url().parse().expect("URL should be valid");
     config.user("eve\nFORGED \u{1b}[2J").password("wrong");
     assert!(config.connect(NoTls).await.is_err());
-    let log = log_with(&atoll, "FORGED");
+    let log = wait_for_log(&atoll, "FORGED");
     assert!(!log.contains('\u{1b}') && !log.contains("\nFORGED"), "{log:?}");
 }

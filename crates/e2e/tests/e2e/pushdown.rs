@@ -1,84 +1,84 @@
 //! Tests for query pushdown. For each kind of operation, the external databases' own logs show which statements they
 //! received.
 
-use atoll_e2e::asking::{rows, run};
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::server::{Atoll, Crash as _, PostgreSql, Server};
+use atoll_e2e::sql_helpers::{rows, run};
 use regex::Regex;
 
 /// A query, its expected result, and the expected statement at each of the two sites.
 struct Case {
     kind: &'static str,
     sql: &'static str,
-    answer: &'static [&'static str],
+    expected_rows: &'static [&'static str],
     /// For each site, the words that its statement must contain, in order. `None` means that the site must not be
     /// queried.
     sites: [Option<&'static [&'static str]>; 2],
     /// Text that no pushed-down statement may contain.
-    never: &'static str,
+    forbidden: &'static str,
 }
 
 const CASES: [Case; 10] = [
     Case {
         kind: "filters and projections",
         sql: "SELECT name FROM users WHERE region = 'bj' AND score > 15 ORDER BY name",
-        answer: &["Cy", "Ed"],
+        expected_rows: &["Cy", "Ed"],
         sites: [Some(&["name", "FROM", "WHERE", "region", "bj", "score", "> 15"]), None],
-        never: "email",
+        forbidden: "email",
     },
     Case {
         kind: "co-located joins",
         sql: "SELECT u.name, r.secs FROM users u JOIN reads r ON r.uid = u.uid WHERE r.secs > 25 ORDER BY 1, 2",
-        answer: &["Bo,30", "Cy,40", "Di,50"],
+        expected_rows: &["Bo,30", "Cy,40", "Di,50"],
         sites: [
             Some(&["secs", "FROM", "JOIN", "ON", "uid", "> 25"]),
             Some(&["secs", "FROM", "JOIN", "ON", "uid", "> 25"]),
         ],
-        never: "email",
+        forbidden: "email",
     },
     Case {
         kind: "complete aggregates",
         sql: "SELECT count(*), max(score) FROM users WHERE region = 'hk'",
-        answer: &["2,30"],
+        expected_rows: &["2,30"],
         sites: [None, Some(&["count(*)", "max(", "score", "WHERE", "region"])],
-        never: "name",
+        forbidden: "name",
     },
     Case {
         kind: "partial aggregates",
         sql: "SELECT grade, count(*), sum(score) FROM users GROUP BY grade ORDER BY grade",
-        answer: &["1,2,30", "2,3,100"],
+        expected_rows: &["1,2,30", "2,3,100"],
         sites: [Some(&["grade", "count(", "sum(", "GROUP BY"]), Some(&["grade", "count(", "sum(", "GROUP BY"])],
-        never: "name",
+        forbidden: "name",
     },
     Case {
         kind: "HAVING filters",
         sql: "SELECT grade FROM users WHERE region = 'bj' GROUP BY grade HAVING count(*) > 1",
-        answer: &["2"],
+        expected_rows: &["2"],
         sites: [Some(&["grade", "WHERE", "GROUP BY", "HAVING", "count(*)", ">", "1"]), None],
-        never: "name",
+        forbidden: "name",
     },
     Case {
         kind: "ORDER BY with LIMIT",
         sql: "SELECT uid FROM users ORDER BY score DESC, uid LIMIT 2",
-        answer: &["u5", "u4"],
+        expected_rows: &["u5", "u4"],
         sites: [
             Some(&["uid", "ORDER BY", "score", "DESC", "LIMIT 2"]),
             Some(&["uid", "ORDER BY", "score", "DESC", "LIMIT 2"]),
         ],
-        never: "name",
+        forbidden: "name",
     },
     Case {
         kind: "distinct values",
         sql: "SELECT DISTINCT grade FROM users WHERE region = 'hk' ORDER BY grade",
-        answer: &["1", "2"],
+        expected_rows: &["1", "2"],
         sites: [None, Some(&["grade", "GROUP BY"])],
-        never: "name",
+        forbidden: "name",
     },
     Case {
         kind: "windows",
         sql: "SELECT uid, rank() OVER (PARTITION BY grade ORDER BY score DESC), sum(score) OVER (PARTITION BY grade) FROM users \
               WHERE region = 'bj' ORDER BY uid",
-        answer: &["u1,1,10", "u3,2,70", "u5,1,70"],
+        expected_rows: &["u1,1,10", "u3,2,70", "u5,1,70"],
         sites: [
             Some(&[
                 "uid",
@@ -93,21 +93,21 @@ const CASES: [Case; 10] = [
             ]),
             None,
         ],
-        never: "name",
+        forbidden: "name",
     },
     Case {
         kind: "computed columns",
         sql: "SELECT sum(score * 2 + 1) FROM users WHERE region = 'bj'",
-        answer: &["163"],
+        expected_rows: &["163"],
         sites: [Some(&["sum(", "score", "* 2", "+ 1"]), None],
-        never: "name",
+        forbidden: "name",
     },
     Case {
         kind: "operators whose semantics differ at the site",
         sql: "SELECT score / 20 FROM users WHERE region = 'hk' ORDER BY 1",
-        answer: &["1", "1"],
+        expected_rows: &["1", "1"],
         sites: [None, Some(&["score", "WHERE", "region"])],
-        never: "/ 20",
+        forbidden: "/ 20",
     },
 ];
 
@@ -147,8 +147,8 @@ fn check(sites: [String; 2], named: bool, mut received: impl FnMut() -> [Vec<Str
     }
     for case in CASES {
         received();
-        let answer = rows(&mut client, case.sql);
-        assert_eq!(answer, case.answer, "{}", case.kind);
+        let result = rows(&mut client, case.sql);
+        assert_eq!(result, case.expected_rows, "{}", case.kind);
         for (at, (got, expected)) in received().iter().zip(case.sites).enumerate() {
             let shown = format!("{}: site {at} received {got:#?}", case.kind);
             let Some(words) = expected else {
@@ -161,13 +161,13 @@ fn check(sites: [String; 2], named: bool, mut received: impl FnMut() -> [Vec<Str
                 let found = rest.find(word).unwrap_or_else(|| panic!("{shown}; {word:?} is missing or out of order"));
                 rest = &rest[found + word.len()..];
             }
-            assert!(!got[0].contains(case.never), "{shown}");
+            assert!(!got[0].contains(case.forbidden), "{shown}");
         }
     }
 }
 
 /// Returns the statements that `statement` captures in the part of `log` after offset `seen`, and advances the offset.
-fn new_in(log: &str, seen: &mut usize, statement: &Regex) -> Vec<String> {
+fn new_statements(log: &str, seen: &mut usize, statement: &Regex) -> Vec<String> {
     let new = log.get(*seen..).unwrap_or_default();
     *seen = log.len();
     new.lines().filter_map(|line| Some(statement.captures(line)?[1].to_owned())).collect()
@@ -185,7 +185,7 @@ fn postgresql_sites() {
     let statement = Regex::new(r#"LOG: .*?(SELECT .*FROM "atoll"\."f\d+".*)"#).unwrap_or_else(|e| panic!("{e}"));
     let mut seen = [0, 0];
     let sites = [0, 1].map(|n: usize| format!("ENGINE postgres OPTIONS (url '{}')", servers[n].url()));
-    check(sites, true, || [0, 1].map(|n: usize| new_in(&servers[n].log(), &mut seen[n], &statement)));
+    check(sites, true, || [0, 1].map(|n: usize| new_statements(&servers[n].log(), &mut seen[n], &statement)));
 }
 
 #[test]
@@ -201,5 +201,5 @@ fn mariadb_sites() {
         let url = servers[n].fresh_database().unwrap_or_else(|e| panic!("could not create a database: {e}"));
         format!("ENGINE mysql OPTIONS (url '{url}')")
     });
-    check(sites, false, || [0, 1].map(|n: usize| new_in(&servers[n].general_log(), &mut seen[n], &statement)));
+    check(sites, false, || [0, 1].map(|n: usize| new_statements(&servers[n].general_log(), &mut seen[n], &statement)));
 }

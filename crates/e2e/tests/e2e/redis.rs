@@ -1,14 +1,14 @@
 //! Tests for the result cache in Redis. Results are never stale, and queries still succeed when Redis is down.
 
-use atoll_e2e::asking::{connect, refused, rows, run};
 use atoll_e2e::redis::Redis;
 use atoll_e2e::server::{Atoll, PostgreSql};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 use std::time::{Duration, Instant};
 
 /// Repeats `query` until it is served from the cache. Every result must equal `expected`.
 #[track_caller]
-fn is_kept(client: &mut Client, query: &str, expected: &str) {
+fn await_cache_hit(client: &mut Client, query: &str, expected: &str) {
     let (began, hits) = (Instant::now(), rows(client, "SELECT hits FROM atoll.cache"));
     while rows(client, "SELECT hits FROM atoll.cache") == hits {
         assert_eq!(rows(client, query), [expected], "{query}");
@@ -17,12 +17,12 @@ fn is_kept(client: &mut Client, query: &str, expected: &str) {
 }
 
 #[test]
-fn answers_are_right_whatever_happens_to_the_server_that_keeps_them() {
+fn results_are_correct_despite_cache_server_faults() {
     let (mut atoll, postgres, mut redis) = (Atoll::start(), PostgreSql::start(), Redis::start());
     let mut client = connect(&atoll);
     let create = format!("CREATE SITE c ENGINE redis OPTIONS (url '{}')", redis.url());
     for login in [":wrong@", ""] {
-        let (sqlstate, message) = refused(&mut client, &create.replace(":secret@", login));
+        let (sqlstate, message) = expect_sql_error(&mut client, &create.replace(":secret@", login));
         assert!(sqlstate == "28P01" && !message.contains("wrong"), "{sqlstate} {message}");
     }
     run(&mut client, &create);
@@ -45,7 +45,10 @@ fn answers_are_right_whatever_happens_to_the_server_that_keeps_them() {
                 atoll.restart().expect("server should restart");
                 client = connect(&atoll);
             }
-            4 => redis.ask(&["KEYS", "*"]).lines().for_each(|key| _ = redis.ask(&["SETRANGE", key, "200", "damage"])),
+            4 => redis
+                .run_command(&["KEYS", "*"])
+                .lines()
+                .for_each(|key| _ = redis.run_command(&["SETRANGE", key, "200", "damage"])),
             5 => {
                 redis.kill();
                 assert_eq!(rows(&mut client, queries[0]), ["5.00"]);
@@ -53,12 +56,16 @@ fn answers_are_right_whatever_happens_to_the_server_that_keeps_them() {
             }
             _ => {}
         }
-        queries.iter().for_each(|query| is_kept(&mut client, query, &format!("{n}.00")));
+        queries.iter().for_each(|query| await_cache_hit(&mut client, query, &format!("{n}.00")));
     }
-    let keys = redis.ask(&["KEYS", "atoll-*"]);
+    let keys = redis.run_command(&["KEYS", "atoll-*"]);
     assert_eq!(keys.lines().count(), queries.len());
     assert!(
-        keys.lines().all(|key| redis.ask(&["TTL", key]).trim().parse().is_ok_and(|left| (200..=300).contains(&left)))
+        keys.lines().all(|key| redis
+            .run_command(&["TTL", key])
+            .trim()
+            .parse()
+            .is_ok_and(|left| (200..=300).contains(&left)))
     );
     assert_eq!(rows(&mut client, "SELECT answers FROM atoll.cache"), ["0"]);
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// Stops the server and replaces its data directory with the contents of `archive`.
-fn put(atoll: &mut Atoll, archive: &Path) {
+fn replace_data_directory(atoll: &mut Atoll, archive: &Path) {
     atoll.terminate().expect("server should stop cleanly");
     let data = atoll.data();
     fs::remove_dir_all(&data).and_then(|()| fs::create_dir(&data)).expect("should recreate the data directory");
@@ -15,7 +15,7 @@ fn put(atoll: &mut Atoll, archive: &Path) {
 }
 
 /// Runs a script with psql and returns its output, with errors interleaved.
-fn answers(atoll: &Atoll, script: &Path) -> String {
+fn psql_output(atoll: &Atoll, script: &Path) -> String {
     let address = atoll.address();
     let output = Command::new("sh")
         .args(["-c", "exec psql -XqAt -h \"$0\" -p \"$1\" -U atoll atoll 2>&1"])
@@ -39,7 +39,7 @@ fn comparable(output: &str) -> Vec<String> {
 }
 
 #[test]
-fn data_of_every_release_opens_whole() {
+fn opens_data_directory_of_every_release() {
     let releases = fs::read_dir(atoll_e2e::repository().join("tests/releases")).expect("releases");
     let mut opened = vec![];
     for release in releases.flatten().filter(|entry| entry.path().is_dir()) {
@@ -52,10 +52,10 @@ fn data_of_every_release_opens_whole() {
             // Archives are named `NAME.tar.gz`.
             let named = archive.with_extension("");
             let mut atoll = Atoll::start();
-            put(&mut atoll, &archive);
+            replace_data_directory(&mut atoll, &archive);
             atoll.restart().unwrap_or_else(|e| panic!("{}: {e}", archive.display()));
             let expected = fs::read_to_string(named.with_extension("txt")).expect("should read the expected output");
-            let found = answers(&atoll, &named.with_extension("sql"));
+            let found = psql_output(&atoll, &named.with_extension("sql"));
             assert_eq!(comparable(&found), comparable(&expected), "{}", archive.display());
             opened.push(release.file_name());
         }

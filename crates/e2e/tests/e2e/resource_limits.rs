@@ -1,9 +1,9 @@
 //! Tests that short statements that could take exponential time or gigabytes of memory either succeed or fail with
 //! SQLSTATE 54000.
 
-use atoll_e2e::asking::{connect, refused, rows, run};
 use atoll_e2e::http::request;
 use atoll_e2e::server::Atoll;
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 
 fn nested(depth: usize, open: &str, innermost: &str, close: &str) -> String {
@@ -27,7 +27,7 @@ fn doubling_with(levels: usize) -> String {
 
 #[track_caller]
 fn assert_too_large(client: &mut Client, sql: &str) {
-    let (sqlstate, message) = refused(client, sql);
+    let (sqlstate, message) = expect_sql_error(client, sql);
     assert_eq!(sqlstate, "54000", "{sql}: {message}");
 }
 
@@ -69,7 +69,7 @@ fn statement_timeout_interrupts_planning() {
     // The plan has thousands of nodes. PREPARE only plans, and never yields to a timer.
     let prepare = format!("PREPARE p AS {}", doubling_with(11));
     run(&mut client, "SET statement_timeout = 1");
-    assert_eq!(refused(&mut client, &prepare).0, "57014");
+    assert_eq!(expect_sql_error(&mut client, &prepare).0, "57014");
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn huge_results_are_rejected_before_they_are_built() {
     }
     // The memory pool counts the delimiters too, and may be exhausted first.
     let delimited = "SELECT string_agg(g::text, repeat('x', 10000) ORDER BY g) FROM generate_series(1, 1000000) g";
-    let (sqlstate, message) = refused(&mut client, delimited);
+    let (sqlstate, message) = expect_sql_error(&mut client, delimited);
     assert!(matches!(sqlstate.as_str(), "54000" | "53200"), "{sqlstate}: {message}");
     // The limit is on the result, not on the worst case.
     assert_eq!(rows(&mut client, "SELECT length(replace(repeat('a', 100000), 'x', repeat('b', 100000)))"), ["100000"]);
@@ -107,10 +107,10 @@ fn huge_results_are_rejected_before_they_are_built() {
 }
 
 #[test]
-fn exponents_in_a_request_body_are_not_expanded_without_bound() {
+fn exponents_in_request_body_are_not_expanded_without_bound() {
     let (atoll, mut client) = start();
     run(&mut client, "CREATE ENDPOINT POST '/count' AS SELECT jsonb_array_length(:request_body) AS n");
     let body = format!("[{}1]", "1e1000,".repeat(1_000_000));
-    let answer = request(atoll.http_address(), &["POST /count", "Content-Type: application/json"], body.as_bytes());
-    assert_eq!(answer.expect("server should respond").field("sqlstate").as_deref(), Some("54000"));
+    let response = request(atoll.http_address(), &["POST /count", "Content-Type: application/json"], body.as_bytes());
+    assert_eq!(response.expect("server should respond").field("sqlstate").as_deref(), Some("54000"));
 }

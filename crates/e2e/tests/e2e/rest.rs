@@ -1,10 +1,10 @@
 //! Tests for `/data/…` and `/cluster/actions/…` on a standalone server, and for the HTTP headers and fields used with
 //! leaderless tables.
 
-use atoll_e2e::asking::{connect, rows, run};
 use atoll_e2e::cluster::Cluster;
-use atoll_e2e::http::{Answer, request};
+use atoll_e2e::http::{HttpResponse, request};
 use atoll_e2e::server::Atoll;
+use atoll_e2e::sql_helpers::{connect, rows, run};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 
@@ -16,7 +16,7 @@ impl Http {
         Http(self.0, [self.1.clone(), vec![header.to_owned()]].concat())
     }
 
-    fn send(&self, line: &str, body: &Value) -> Answer {
+    fn send(&self, line: &str, body: &Value) -> HttpResponse {
         let mut head = vec![line, "Content-Type: application/json"];
         head.extend(self.1.iter().map(String::as_str));
         let body = if body.is_null() { String::new() } else { body.to_string() };
@@ -25,9 +25,9 @@ impl Http {
 
     #[track_caller]
     fn expect(&self, line: &str, body: &Value, status: u16) -> Value {
-        let answer = self.send(line, body);
-        assert_eq!(answer.status, status, "{line}: {}", String::from_utf8_lossy(&answer.body));
-        serde_json::from_slice(&answer.body).unwrap_or_else(|error| panic!("{line}: {error}"))
+        let response = self.send(line, body);
+        assert_eq!(response.status, status, "{line}: {}", String::from_utf8_lossy(&response.body));
+        serde_json::from_slice(&response.body).unwrap_or_else(|error| panic!("{line}: {error}"))
     }
 
     #[track_caller]
@@ -36,7 +36,7 @@ impl Http {
     }
 
     #[track_caller]
-    fn refuses(&self, line: &str, body: &Value, status: u16, sqlstate: &str) {
+    fn assert_error(&self, line: &str, body: &Value, status: u16, sqlstate: &str) {
         assert_eq!(self.expect(line, body, status)["sqlstate"], sqlstate, "{line}");
     }
 
@@ -71,7 +71,7 @@ fn encoded(text: &str) -> String {
 }
 
 #[test]
-fn rows_are_written_and_read_by_their_keys() {
+fn writes_and_reads_rows_by_key() {
     let (_atoll, http) =
         start(&format!("{RECORDS} PARTITION BY HASH (partition_key) WITH (fragments = 4); CREATE TABLE bare (n int)"));
     let alpha = json!({ "partitionKey": "alpha", "clustering_key": "a" });
@@ -110,16 +110,16 @@ fn rows_are_written_and_read_by_their_keys() {
         ("GET /data/pg_class", &none, 404, "42P01"),
         ("GET /data/bare", &none, 501, "0A000"),
     ] {
-        http.refuses(line, body, status, sqlstate);
+        http.assert_error(line, body, status, sqlstate);
     }
-    http.with("Idempotency-Key: 1").refuses("DELETE /data/records/alpha/a", &none, 501, "0A000");
+    http.with("Idempotency-Key: 1").assert_error("DELETE /data/records/alpha/a", &none, 501, "0A000");
     assert_eq!(http.ok("GET /data/records/alpha/a"), row, "rejected requests must not change the row");
     http.ok("DELETE /data/records/alpha/a");
-    http.refuses("GET /data/records/alpha/a", &none, 404, "P0002");
+    http.assert_error("GET /data/records/alpha/a", &none, 404, "P0002");
 }
 
 #[test]
-fn text_stays_text() {
+fn special_characters_in_names_and_keys_round_trip() {
     let odd = r#"a"'); --/?&$1\é"#;
     let name = format!("\"{}\"", odd.replace('"', "\"\""));
     let (_atoll, http) = start(&format!("CREATE TABLE {name} ({name} text PRIMARY KEY, v jsonb)"));
@@ -134,7 +134,7 @@ fn text_stays_text() {
 }
 
 #[test]
-fn pages_have_each_row_once() {
+fn pagination_returns_each_row_once() {
     let (_atoll, http) = start(
         "CREATE TABLE t (a int, b timestamptz, c numeric(6,2), n int, odd bool, PRIMARY KEY (a, b, c)) PARTITION BY HASH (a) WITH (fragments = 3);
          CREATE INDEX ON t (odd);
@@ -150,12 +150,12 @@ fn pages_have_each_row_once() {
     assert_eq!(numbers(&format!("{index}&limit=6")), json!([(1..27).step_by(2).collect::<Vec<_>>(), 3]));
     assert_eq!(http.ok(&format!("GET {index}"))["keys"], json!([0, 1, 2]));
     assert_eq!(http.ok("GET /data/t/0/2024-01-01/1.25")["n"], 1);
-    http.refuses("DELETE /data/t/0/2024-01-01/1.251", &Value::Null, 404, "P0002");
-    http.refuses("GET /data/t/one", &Value::Null, 400, "22P02");
+    http.assert_error("DELETE /data/t/0/2024-01-01/1.251", &Value::Null, 404, "P0002");
+    http.assert_error("GET /data/t/one", &Value::Null, 400, "22P02");
 }
 
 #[test]
-fn callers_have_their_own_privileges_and_endpoints_come_first() {
+fn enforces_caller_privileges_and_prefers_endpoints() {
     let (atoll, http) = start(&format!(
         "{RECORDS}; CREATE ROLE ann LOGIN PASSWORD 'pw'; GRANT INSERT ON records TO ann;
          CREATE ENDPOINT GET '/data/records/own/{{id}}' RETURNS ROW AS SELECT :id::text AS id;
@@ -163,7 +163,7 @@ fn callers_have_their_own_privileges_and_endpoints_come_first() {
     ));
     assert_eq!(http.ok("GET /data/records/own/7"), json!({ "id": "7" }));
     assert_eq!(http.ok("POST /cluster/actions/rebalance"), json!({ "whose": "mine" }));
-    http.refuses("DELETE /data/records/own/7", &Value::Null, 405, "0A000");
+    http.assert_error("DELETE /data/records/own/7", &Value::Null, 405, "0A000");
 
     let (ann, row) =
         (http.with("Authorization: Basic YW5uOnB3"), json!({ "partition_key": "a", "clustering_key": "b" }));
@@ -174,11 +174,11 @@ fn callers_have_their_own_privileges_and_endpoints_come_first() {
         "DELETE /data/records/a/b",
         "POST /cluster/actions/reset_metrics",
     ] {
-        ann.refuses(line, &Value::Null, 403, "42501");
+        ann.assert_error(line, &Value::Null, 403, "42501");
     }
-    http.with("Authorization: Basic YW5uOm5v").refuses("GET /data/nothing", &Value::Null, 401, "28P01");
-    let of_page = request(http.0, &["POST /cluster/actions/reset_metrics", "Origin: http://example.com"], &[]);
-    assert_eq!(of_page.expect("server should respond").status, 415);
+    http.with("Authorization: Basic YW5uOm5v").assert_error("GET /data/nothing", &Value::Null, 401, "28P01");
+    let cross_origin = request(http.0, &["POST /cluster/actions/reset_metrics", "Origin: http://example.com"], &[]);
+    assert_eq!(cross_origin.expect("server should respond").status, 415);
     assert_eq!(rows(&mut connect(&atoll), "SELECT value FROM records"), ["none"]);
     let paths = &http.ok("GET /openapi.json")["paths"];
     assert!(
@@ -187,7 +187,7 @@ fn callers_have_their_own_privileges_and_endpoints_come_first() {
 }
 
 #[test]
-fn actions_name_fragments_by_their_places() {
+fn actions_identify_fragments_by_position() {
     let (atoll, http) = start(&format!(
         "{RECORDS} PARTITION BY RANGE (partition_key);
          CREATE TABLE high PARTITION OF records FOR VALUES FROM ('m') TO (MAXVALUE);
@@ -208,7 +208,7 @@ fn actions_name_fragments_by_their_places() {
     assert_eq!(names("split_partition?pid=0&split_key=g'"), json!(["low", "records_2", "high"]));
     let bounds = "SELECT bounds FROM atoll.fragments WHERE name = 'low'";
     assert_eq!(rows(&mut connect(&atoll), bounds), ["FOR VALUES FROM (MINVALUE) TO ('g''')"]);
-    http.refuses("POST /cluster/actions/merge_partitions?pid1=0&pid2=2", &Value::Null, 400, "22023");
+    http.assert_error("POST /cluster/actions/merge_partitions?pid1=0&pid2=2", &Value::Null, 400, "22023");
     assert_eq!(names("merge_partitions?pid1=1&pid2=high"), json!(["low", "records_2"]));
     assert_eq!(
         names("mark_hot_key?key=hot&buckets=2"),
@@ -224,25 +224,28 @@ fn actions_name_fragments_by_their_places() {
         ("GET /cluster/actions/reset_metrics", 405, "0A000"),
         ("POST /cluster/actions/other", 404, "42704"),
     ] {
-        http.refuses(line, &Value::Null, status, sqlstate);
+        http.assert_error(line, &Value::Null, status, sqlstate);
     }
 }
 
 #[test]
-fn sessions_and_request_ids_go_from_node_to_node() {
+fn sessions_and_request_ids_work_across_nodes() {
     let cluster = Cluster::start(3);
     let table = "CREATE TABLE t (id int PRIMARY KEY, n int) WITH (fragments = 1, replicas = 3, replication = 'leaderless', topology = 'ring')";
     run(&mut connect(&cluster), &format!("{table}; CREATE TABLE plain (id int PRIMARY KEY)"));
     let at = |node: usize| Http(cluster.node(node % 3 + 1).http_address(), vec![]);
-    let after = |node: usize, answer: &Answer| {
-        at(node).with(&format!("Atoll-Session: {}", answer.header("atoll-session").unwrap_or_default()))
+    let after = |node: usize, response: &HttpResponse| {
+        at(node).with(&format!("Atoll-Session: {}", response.header("atoll-session").unwrap_or_default()))
     };
     let mut clocks = 0;
     for id in 0..20 {
         let written =
             at(id).with(&format!("Idempotency-Key: r{id}")).send("POST /data/t", &json!({ "id": id, "n": 1 }));
-        let answer: Value = serde_json::from_slice(&written.body).expect("response should be JSON");
-        assert!(answer["achieved"]["natural"].as_u64() >= Some(1) && answer["achieved"]["hinted"] == 0, "{answer}");
+        let response: Value = serde_json::from_slice(&written.body).expect("response should be JSON");
+        assert!(
+            response["achieved"]["natural"].as_u64() >= Some(1) && response["achieved"]["hinted"] == 0,
+            "{response}"
+        );
         clocks += usize::from(written.header("atoll-session").is_some());
         assert_eq!(after(id + 2, &written).ok(&format!("GET /data/t/{id}"))["n"], 1);
         let again = after(id + 1, &written).with(&format!("Idempotency-Key: r{id}"));
@@ -254,5 +257,5 @@ fn sessions_and_request_ids_go_from_node_to_node() {
     assert!(query("UPDATE t SET n = 2 WHERE id = 0")["achieved"].is_object());
     assert!(query("INSERT INTO plain VALUES (1)")["achieved"].is_null());
     assert!(at(0).send("GET /data/plain", &Value::Null).header("atoll-session").is_none());
-    at(0).with("Atoll-Session: nonsense").refuses("GET /data/t", &Value::Null, 400, "22023");
+    at(0).with("Atoll-Session: nonsense").assert_error("GET /data/t", &Value::Null, 400, "22023");
 }

@@ -3,9 +3,9 @@
 //!
 //! Invariant: every supported encoding gives the same result, and invalid bytes cause an error that names the file.
 
-use atoll_e2e::asking::{connect, rows, run};
 use atoll_e2e::http::request;
 use atoll_e2e::server::{Atoll, Server, atoll_command, free_port};
+use atoll_e2e::sql_helpers::{connect, rows, run};
 use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
@@ -91,7 +91,7 @@ fn configuration_is_read_in_every_encoding_and_is_not_expanded() {
 }
 
 #[test]
-fn an_application_in_utf16_with_variables_in_every_section() {
+fn runs_utf16_application_with_variables_in_every_section() {
     const MANIFEST: &str = r#"files = ["${APP_SCHEMA}.sql"]
 [server]
 sql_addr = "127.0.0.1:${APP_SQL}"

@@ -3,137 +3,137 @@
 //! The client gets the decision immediately, no transaction waits for the failed database, and the commit is applied on
 //! the server that replaces it. Until then, no query sees a partial commit.
 
-use atoll_e2e::asking::{connect, refused, rows, run};
 use atoll_e2e::forwarder::Forwarder;
 use atoll_e2e::mariadb::{self, MariaDb};
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use atoll_e2e::standby::Standby;
 use atoll_e2e::wire::{Client, Error};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// The time limit for operations that must not block.
-const SOON: Duration = Duration::from_secs(5);
+const NONBLOCKING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time limit for background work.
-const PATIENCE: Duration = Duration::from_secs(30);
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A query that reads one row from each site.
-const BOTH: &str = "SELECT here.n, there.n FROM here JOIN there USING (id)";
+const READ_BOTH_SQL: &str = "SELECT here.n, there.n FROM here JOIN there USING (id)";
 
 /// Statements that update the row on each site.
 const CHANGES: [&str; 2] = ["UPDATE here SET n = n + 1", "UPDATE there SET n = n + 1"];
 
 /// Atoll with two external databases. The second is reached through a forwarder that can be redirected.
-struct World {
+struct Fixture {
     atoll: Atoll,
     _near: PostgreSql,
     /// The real address of the second database.
     far: SocketAddr,
-    way: Forwarder,
+    forwarder: Forwarder,
 }
 
-impl World {
+impl Fixture {
     /// Starts the fixture. `url` builds the second site's URL from the forwarder's address.
-    fn start(far: SocketAddr, engine: &str, url: impl Fn(SocketAddr) -> String) -> (World, Client) {
-        let way = Forwarder::to(far).expect("forwarder should bind a port");
+    fn start(far: SocketAddr, engine: &str, url: impl Fn(SocketAddr) -> String) -> (Fixture, Client) {
+        let forwarder = Forwarder::to(far).expect("forwarder should bind a port");
         let (atoll, near) = (Atoll::start(), PostgreSql::start());
         let mut client = connect(&atoll);
         run(&mut client, &format!("CREATE SITE near ENGINE postgres OPTIONS (url '{}')", near.url()));
-        run(&mut client, &format!("CREATE SITE far ENGINE {engine} OPTIONS (url '{}')", url(way.address())));
+        run(&mut client, &format!("CREATE SITE far ENGINE {engine} OPTIONS (url '{}')", url(forwarder.address())));
         for (table, site) in [("here", "near"), ("there", "far")] {
             run(&mut client, &format!("CREATE TABLE {table} (id int PRIMARY KEY, n int) WITH (sites = '{site}')"));
             run(&mut client, &format!("INSERT INTO {table} VALUES (1, 0)"));
         }
-        (World { atoll, _near: near, far, way }, client)
+        (Fixture { atoll, _near: near, far, forwarder }, client)
     }
 
-    fn over_postgresql(server: &dyn Server) -> (World, Client) {
+    fn over_postgresql(server: &dyn Server) -> (Fixture, Client) {
         Self::start(server.address(), "postgres", |at| format!("postgres://postgres@{at}/postgres"))
     }
 
     /// Commits `changes`, and breaks the connection to the second site just before `command` reaches it. Returns how
     /// long COMMIT took.
-    fn commit(&self, client: &mut Client, changes: &[&str], told: &'static str) -> Duration {
+    fn commit(&self, client: &mut Client, changes: &[&str], command: &'static str) -> Duration {
         run(client, "BEGIN");
         changes.iter().for_each(|sql| run(client, sql));
-        self.way.break_before(told);
+        self.forwarder.break_before(command);
         let began = Instant::now();
         run(client, "COMMIT");
-        assert!(self.way.is_broken(), "{told} was never sent to the site");
+        assert!(self.forwarder.is_broken(), "{command} was never sent to the site");
         began.elapsed()
     }
 }
 
 /// Polls until the condition holds, and panics on timeout.
-fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
+fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     let began = Instant::now();
-    while !is_so() {
-        assert!(began.elapsed() < PATIENCE, "timed out waiting until {what}");
+    while !condition() {
+        assert!(began.elapsed() < BACKGROUND_TIMEOUT, "timed out waiting until {description}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 /// Returns true if a query sees the commit, and false if it fails because the site is down. Panics if it sees a partial
 /// commit.
-fn is_shown(client: &mut Client) -> bool {
-    match client.query(BOTH) {
+fn is_commit_visible(client: &mut Client) -> bool {
+    match client.query(READ_BOTH_SQL) {
         Ok(reply) => {
             assert_eq!(reply.rows, [vec![Some("1".to_owned()); 2]], "query saw a partial commit");
             true
         }
         Err(Error::Sql { sqlstate, .. }) if sqlstate == "08006" => false,
-        Err(error) => panic!("{BOTH}: {error}"),
+        Err(error) => panic!("{READ_BOTH_SQL}: {error}"),
     }
 }
 
 /// Redirects the site to the standby before promoting it. Until then, the standby has the prepared transaction but does
 /// not list it.
-fn a_commit_reaches_the_standby(restarts: bool) {
+fn check_commit_reaches_standby(restarts: bool) {
     let primary = PostgreSql::start();
-    let standby = Standby::of(&primary);
-    let (mut world, mut client) = World::over_postgresql(&primary);
-    world.commit(&mut client, &CHANGES, "COMMIT PREPARED");
+    let standby = Standby::start(&primary);
+    let (mut fixture, mut client) = Fixture::over_postgresql(&primary);
+    fixture.commit(&mut client, &CHANGES, "COMMIT PREPARED");
     standby.catch_up(&primary);
     drop(primary);
     if restarts {
-        world.atoll.kill();
+        fixture.atoll.kill();
     }
-    world.way.lead_to(standby.address());
+    fixture.forwarder.redirect_to(standby.address());
     if restarts {
-        world.atoll.restart().unwrap_or_else(|e| panic!("{e}"));
+        fixture.atoll.restart().unwrap_or_else(|e| panic!("{e}"));
     }
-    let mut client = connect(&world.atoll);
-    assert!(!is_shown(&mut client), "the commit cannot be visible before promotion");
+    let mut client = connect(&fixture.atoll);
+    assert!(!is_commit_visible(&mut client), "the commit cannot be visible before promotion");
     standby.promote();
-    eventually("the commit reaches the site", || is_shown(&mut client));
+    eventually("the commit reaches the site", || is_commit_visible(&mut client));
     assert_eq!(rows(&mut connect(&standby), "SELECT count(*) FROM pg_prepared_xacts"), ["0"]);
 }
 
 #[test]
-fn a_commit_reaches_the_standby_after_a_restart() {
-    a_commit_reaches_the_standby(true);
+fn commit_reaches_standby_after_restart() {
+    check_commit_reaches_standby(true);
 }
 
 #[test]
-fn a_commit_reaches_the_standby_without_a_restart() {
-    a_commit_reaches_the_standby(false);
+fn commit_reaches_standby_without_restart() {
+    check_commit_reaches_standby(false);
 }
 
 /// A standby serves reads, but rejects writes and cannot list prepared transactions.
 #[test]
-fn a_standby_is_a_site_that_is_only_read() {
+fn standby_is_read_only_site() {
     let primary = PostgreSql::start();
-    let standby = Standby::of(&primary);
-    let (world, mut client) = World::over_postgresql(&primary);
+    let standby = Standby::start(&primary);
+    let (fixture, mut client) = Fixture::over_postgresql(&primary);
     standby.catch_up(&primary);
     let alter = format!("ALTER SITE far OPTIONS (SET url 'postgres://postgres@{}/postgres')", standby.address());
-    assert_eq!(refused(&mut client, &alter).0, "08006");
-    assert_eq!(rows(&mut client, BOTH), ["0,0"]);
+    assert_eq!(expect_sql_error(&mut client, &alter).0, "08006");
+    assert_eq!(rows(&mut client, READ_BOTH_SQL), ["0,0"]);
 
-    world.way.lead_to(standby.address());
+    fixture.forwarder.redirect_to(standby.address());
     eventually("the standby serves reads", || client.query("SELECT sum(n) FROM there").is_ok());
-    assert_eq!(refused(&mut client, "UPDATE there SET n = 2").0, "25006");
+    assert_eq!(expect_sql_error(&mut client, "UPDATE there SET n = 2").0, "25006");
     let problems = "SELECT site, problem IS NOT NULL FROM atoll.in_doubt";
     assert_eq!(rows(&mut client, problems), ["far,t"], "a standby cannot list prepared transactions");
     drop(primary);
@@ -143,7 +143,7 @@ fn a_standby_is_a_site_that_is_only_read() {
 
 /// Checks that the committing client does not wait for the failed site, and that other transactions do not wait for its
 /// locks.
-fn nobody_waits_for_a_site_that_is_gone(world: &World, mut client: Client, told: &'static str) {
+fn check_failed_site_does_not_block(fixture: &Fixture, mut client: Client, command: &'static str) {
     run(
         &mut client,
         "CREATE TABLE copied (id int PRIMARY KEY, n int) \
@@ -151,40 +151,42 @@ fn nobody_waits_for_a_site_that_is_gone(world: &World, mut client: Client, told:
     );
     run(&mut client, "INSERT INTO copied VALUES (1, 0)");
     for changes in [&CHANGES[..], &["UPDATE copied SET n = n + 1"]] {
-        let took = world.commit(&mut client, changes, told);
-        assert!(took < SOON, "{changes:?}: COMMIT took {took:?}");
+        let took = fixture.commit(&mut client, changes, command);
+        assert!(took < NONBLOCKING_TIMEOUT, "{changes:?}: COMMIT took {took:?}");
         let began = Instant::now();
         run(&mut client, "UPDATE here SET n = n + 1");
         run(&mut client, "UPDATE copied SET n = n + 1");
-        assert!(began.elapsed() < SOON, "{changes:?}: later transactions waited {:?}", began.elapsed());
+        assert!(began.elapsed() < NONBLOCKING_TIMEOUT, "{changes:?}: later transactions waited {:?}", began.elapsed());
 
-        world.way.lead_to(world.far);
-        let copies = "SELECT count(*) FROM atoll.replicas WHERE state <> 'serving'";
-        eventually("the site is back", || client.query(BOTH).is_ok() && rows(&mut client, copies) == ["0"]);
+        fixture.forwarder.redirect_to(fixture.far);
+        let not_serving_sql = "SELECT count(*) FROM atoll.replicas WHERE state <> 'serving'";
+        eventually("the site is back", || {
+            client.query(READ_BOTH_SQL).is_ok() && rows(&mut client, not_serving_sql) == ["0"]
+        });
     }
-    assert_eq!(rows(&mut client, BOTH), ["3,1"]);
+    assert_eq!(rows(&mut client, READ_BOTH_SQL), ["3,1"]);
     assert_eq!(rows(&mut client, "SELECT n FROM copied"), ["3"]);
 }
 
 #[test]
-fn nobody_waits_for_postgresql() {
+fn commit_does_not_wait_for_failed_postgresql() {
     let far = PostgreSql::start();
-    let (world, client) = World::over_postgresql(&far);
-    nobody_waits_for_a_site_that_is_gone(&world, client, "COMMIT PREPARED");
+    let (fixture, client) = Fixture::over_postgresql(&far);
+    check_failed_site_does_not_block(&fixture, client, "COMMIT PREPARED");
 }
 
 #[test]
-fn nobody_waits_for_mariadb() {
+fn commit_does_not_wait_for_failed_mariadb() {
     let mut far = MariaDb::start(&[]).expect("MariaDB should start");
     far.fresh_database().expect("should create a database");
     let url = |at: SocketAddr| format!("mysql://{}:{}@{at}/test0", mariadb::USER, mariadb::PASSWORD);
-    let (world, client) = World::start(far.address(), "mysql", url);
-    nobody_waits_for_a_site_that_is_gone(&world, client, "XA COMMIT");
+    let (fixture, client) = Fixture::start(far.address(), "mysql", url);
+    check_failed_site_does_not_block(&fixture, client, "XA COMMIT");
 }
 
 /// A read-only server may be a lagging replica, so it may not list every prepared transaction.
 #[test]
-fn a_read_only_mariadb_does_not_know_what_is_prepared() {
+fn read_only_mariadb_cannot_report_prepared_transactions() {
     let mut server = MariaDb::start(&[]).expect("MariaDB should start");
     let url = server.fresh_database().expect("should create a database");
     server.set("read-only=1".to_owned());

@@ -3,9 +3,9 @@
 //! Invariant: a copied data directory never damages the sites of a running server, and a site that has lost data never
 //! returns incomplete results.
 
-use atoll_e2e::asking::{becomes, connect, refused, rows, run};
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::server::{Atoll, PostgreSql, Server as _};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 use std::path::Path;
 use std::process::Command;
@@ -69,7 +69,7 @@ fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 
 /// Returns a transaction name from the server's first incarnation, and the name of its branch at site `s`.
 fn transaction_names(client: &mut Client) -> (String, String) {
-    becomes(client, "SELECT count(*) > 0 FROM atoll.transactions_log", &["t"]);
+    await_query_result(client, "SELECT count(*) > 0 FROM atoll.transactions_log", &["t"]);
     let logged = rows(client, "SELECT transaction_name FROM atoll.transactions_log LIMIT 1").remove(0);
     let site = rows(client, "SELECT site_id FROM atoll.sites WHERE name = 's'").remove(0);
     let transaction = format!("{logged}000");
@@ -77,8 +77,8 @@ fn transaction_names(client: &mut Client) -> (String, String) {
     (transaction, branch)
 }
 
-fn prepare(there: &mut Client, name: &str) {
-    run(there, &format!("BEGIN; SELECT pg_current_xact_id(); PREPARE TRANSACTION '{name}'"));
+fn prepare(site_client: &mut Client, name: &str) {
+    run(site_client, &format!("BEGIN; SELECT pg_current_xact_id(); PREPARE TRANSACTION '{name}'"));
 }
 
 /// Returns the name of the site's table for `pair`.
@@ -87,11 +87,11 @@ fn pair_table(client: &mut Client) -> String {
 }
 
 /// Starts a copy alongside the original, and checks that only the original can use the site.
-fn assert_copy_is_refused(original: &Atoll) {
+fn assert_copy_is_rejected(original: &Atoll) {
     let mut copy = copy_of(original);
     let mut client = restart(&mut copy);
     for sql in ["SELECT * FROM single", "INSERT INTO single VALUES (3)"] {
-        let (sqlstate, message) = refused(&mut client, sql);
+        let (sqlstate, message) = expect_sql_error(&mut client, sql);
         assert_eq!((sqlstate.as_str(), message.contains("in use by another server")), ("08006", true), "{message}");
     }
     run(&mut client, "DROP TABLE single");
@@ -103,24 +103,24 @@ fn assert_copy_is_refused(original: &Atoll) {
 }
 
 #[test]
-fn a_copy_leaves_a_postgresql_site_alone() {
+fn copied_directory_cannot_use_postgresql_site() {
     let server = PostgreSql::start();
     let (original, mut client) = start("postgres", &server.url());
-    let (mut there, (_, branch)) = (connect(&server), transaction_names(&mut client));
-    prepare(&mut there, &branch);
-    assert_copy_is_refused(&original);
-    assert_eq!(rows(&mut there, "SELECT gid FROM pg_prepared_xacts"), [branch]);
+    let (mut site_client, (_, branch)) = (connect(&server), transaction_names(&mut client));
+    prepare(&mut site_client, &branch);
+    assert_copy_is_rejected(&original);
+    assert_eq!(rows(&mut site_client, "SELECT gid FROM pg_prepared_xacts"), [branch]);
 }
 
 #[test]
-fn a_copy_leaves_a_mysql_site_alone() {
+fn copied_directory_cannot_use_mysql_site() {
     let mut server = MariaDb::start(&[]).expect("MariaDB should start");
     let (original, _client) = start("mysql", &server.fresh_database().expect("should create a database"));
-    assert_copy_is_refused(&original);
+    assert_copy_is_rejected(&original);
 }
 
 #[test]
-fn a_moved_directory_takes_its_site_over() {
+fn moved_directory_takes_over_its_site() {
     let server = PostgreSql::start();
     let (mut first, _client) = start("postgres", &server.url());
     first.terminate().expect("server should stop cleanly");
@@ -132,7 +132,7 @@ fn a_moved_directory_takes_its_site_over() {
 }
 
 #[test]
-fn a_restored_directory_rebuilds_its_replicas_from_the_newer_site() {
+fn restored_directory_rebuilds_replicas_from_newer_site() {
     let server = PostgreSql::start();
     let (mut atoll, _) = start("postgres", &server.url());
     atoll.terminate().expect("server should stop cleanly");
@@ -145,12 +145,12 @@ fn a_restored_directory_rebuilds_its_replicas_from_the_newer_site() {
     for _ in 0..4 {
         assert_eq!(rows(&mut client, "SELECT count(*) FROM pair"), ["5"]);
     }
-    becomes(&mut client, REPLICAS_NOT_SERVING, &["0"]);
+    await_query_result(&mut client, REPLICAS_NOT_SERVING, &["0"]);
     assert_eq!(rows(&mut client, "VERIFY TABLE pair").len(), 1);
 }
 
 #[test]
-fn a_restored_directory_leaves_newer_transactions_to_the_administrator() {
+fn restored_directory_requires_manual_resolution_of_newer_transactions() {
     let server = PostgreSql::start();
     let (mut original, mut client) = start("postgres", &server.url());
     let (transaction, branch) = transaction_names(&mut client);
@@ -158,11 +158,11 @@ fn a_restored_directory_leaves_newer_transactions_to_the_administrator() {
     let mut restored = copy_of(&original);
     run(&mut restart(&mut original), "INSERT INTO single VALUES (2)");
     original.kill();
-    let mut there = connect(&server);
-    prepare(&mut there, &branch);
+    let mut site_client = connect(&server);
+    prepare(&mut site_client, &branch);
 
     let mut client = restart(&mut restored);
-    let (_, message) = refused(&mut client, "SELECT * FROM single");
+    let (_, message) = expect_sql_error(&mut client, "SELECT * FROM single");
     assert!(message.contains("newer than the data directory"), "{message}");
     assert_eq!(
         rows(&mut client, "SELECT transaction_name, decision FROM atoll.in_doubt"),
@@ -180,28 +180,28 @@ fn assert_loss_is_handled(client: &mut Client, expected: &str, mut count_at_site
         }
         count_at_site().as_deref() == Some(expected)
     });
-    becomes(client, REPLICAS_NOT_SERVING, &["0"]);
-    refused(client, "SELECT * FROM single");
+    await_query_result(client, REPLICAS_NOT_SERVING, &["0"]);
+    expect_sql_error(client, "SELECT * FROM single");
     run(client, "ACCEPT DATA LOSS ON SITE s");
     run(client, "INSERT INTO single VALUES (9)");
     run(client, "INSERT INTO pair VALUES (99, 99)");
 }
 
-fn count_at(there: &mut Client, table: &str) -> Option<String> {
-    there.query(&format!("SELECT count(*) FROM atoll.{table}")).ok()?.scalar().map(str::to_owned)
+fn count_at(site_client: &mut Client, table: &str) -> Option<String> {
+    site_client.query(&format!("SELECT count(*) FROM atoll.{table}")).ok()?.scalar().map(str::to_owned)
 }
 
 #[test]
-fn an_emptied_postgresql_site_is_rebuilt() {
+fn emptied_postgresql_site_is_rebuilt() {
     let server = PostgreSql::start();
     let (_atoll, mut client) = start("postgres", &server.url());
-    let (mut there, table) = (connect(&server), pair_table(&mut client));
-    run(&mut there, "DROP SCHEMA atoll CASCADE");
-    assert_loss_is_handled(&mut client, "20", || count_at(&mut there, &table));
+    let (mut site_client, table) = (connect(&server), pair_table(&mut client));
+    run(&mut site_client, "DROP SCHEMA atoll CASCADE");
+    assert_loss_is_handled(&mut client, "20", || count_at(&mut site_client, &table));
 }
 
 #[test]
-fn an_emptied_mysql_site_is_rebuilt() {
+fn emptied_mysql_site_is_rebuilt() {
     let mut server = MariaDb::start(&[]).expect("MariaDB should start");
     let (_atoll, mut client) = start("mysql", &server.fresh_database().expect("should create a database"));
     let count = format!("SELECT count(*) FROM {}", pair_table(&mut client));
@@ -210,7 +210,7 @@ fn an_emptied_mysql_site_is_rebuilt() {
 }
 
 #[test]
-fn a_restored_site_is_not_read() {
+fn restored_site_does_not_serve_stale_rows() {
     let mut server = PostgreSql::start();
     server.fresh_database();
     let (mut atoll, mut client) = start("postgres", &server.url());
@@ -222,27 +222,27 @@ fn a_restored_site_is_not_read() {
     atoll.kill();
     run(&mut admin, "DROP DATABASE test0 WITH (FORCE)");
     run(&mut admin, "ALTER DATABASE backup RENAME TO test0");
-    let (mut client, mut there) = (restart(&mut atoll), connect(&server));
-    assert_loss_is_handled(&mut client, "21", || count_at(&mut there, &table));
+    let (mut client, mut site_client) = (restart(&mut atoll), connect(&server));
+    assert_loss_is_handled(&mut client, "21", || count_at(&mut site_client, &table));
 }
 
 #[test]
-fn a_rebuild_recreates_a_dropped_table() {
+fn rebuild_recreates_dropped_table() {
     let server = PostgreSql::start();
     let (_atoll, mut client) = start("postgres", &server.url());
-    let (mut there, table) = (connect(&server), pair_table(&mut client));
+    let (mut site_client, table) = (connect(&server), pair_table(&mut client));
     let fragment = rows(&mut client, "SELECT fragment FROM atoll.replicas WHERE table_name = 'pair'").remove(0);
-    run(&mut there, &format!("DROP TABLE atoll.{table}"));
+    run(&mut site_client, &format!("DROP TABLE atoll.{table}"));
     run(&mut client, &format!("REBUILD FRAGMENT {fragment} OF pair AT s"));
-    becomes(&mut client, REPLICAS_NOT_SERVING, &["0"]);
-    assert_eq!(count_at(&mut there, &table).as_deref(), Some("20"));
+    await_query_result(&mut client, REPLICAS_NOT_SERVING, &["0"]);
+    assert_eq!(count_at(&mut site_client, &table).as_deref(), Some("20"));
 }
 
 #[test]
-fn adopted_tables_need_no_mark() {
+fn adopted_tables_need_no_ownership_marker() {
     let server = PostgreSql::start();
-    let mut there = connect(&server);
-    run(&mut there, "CREATE ROLE app LOGIN; CREATE TABLE old (id int PRIMARY KEY); GRANT ALL ON old TO app");
+    let mut site_client = connect(&server);
+    run(&mut site_client, "CREATE ROLE app LOGIN; CREATE TABLE old (id int PRIMARY KEY); GRANT ALL ON old TO app");
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(
@@ -257,5 +257,5 @@ fn adopted_tables_need_no_mark() {
         run(&mut client, sql);
     }
     assert_eq!(rows(&mut client, "SELECT id FROM adopted"), ["1"]);
-    assert_eq!(rows(&mut there, "SELECT to_regnamespace('atoll') IS NULL"), ["t"]);
+    assert_eq!(rows(&mut site_client, "SELECT to_regnamespace('atoll') IS NULL"), ["t"]);
 }

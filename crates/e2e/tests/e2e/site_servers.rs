@@ -1,10 +1,10 @@
 //! Tests that external databases with an unusual configuration or state behave like any other site.
 
-use atoll_e2e::asking::{connect, refused, rows, run};
 use atoll_e2e::forwarder::Forwarder;
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::pgbouncer::PgBouncer;
 use atoll_e2e::server::{Atoll, Crash as _, PostgreSql, Server, atoll_command, postgres_programs, server_account};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Starts Atoll with a PostgreSQL site `s`.
-fn over(url: &str) -> (Atoll, Client) {
+fn start_with_site(url: &str) -> (Atoll, Client) {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(&mut client, &format!("CREATE SITE s ENGINE postgres OPTIONS (url '{url}')"));
@@ -21,17 +21,17 @@ fn over(url: &str) -> (Atoll, Client) {
 
 /// Atoll's session settings depend neither on a connection pooler nor on the server's defaults.
 #[test]
-fn sessions_are_the_same_behind_pgbouncer() {
+fn session_settings_are_unchanged_behind_pgbouncer() {
     let server = PostgreSql::start();
-    let mut there = connect(&server);
-    for hostile in [
+    let mut site_client = connect(&server);
+    for setting in [
         "default_transaction_isolation = 'serializable'",
         "lock_timeout = '7s'",
         "TimeZone = 'Asia/Hong_Kong'",
         "standard_conforming_strings = off",
         "cursor_tuple_fraction = 0.5",
     ] {
-        run(&mut there, &format!("ALTER ROLE postgres SET {hostile}"));
+        run(&mut site_client, &format!("ALTER ROLE postgres SET {setting}"));
     }
     // A trigger records the inserting session's settings in each row.
     for sql in [
@@ -42,11 +42,11 @@ fn sessions_are_the_same_behind_pgbouncer() {
          RETURN NEW; END $$",
         "CREATE TRIGGER tell BEFORE INSERT ON told FOR EACH ROW EXECUTE FUNCTION tell()",
     ] {
-        run(&mut there, sql);
+        run(&mut site_client, sql);
     }
     let pooler = PgBouncer::to(&server).expect("PgBouncer should start");
     for address in [server.address(), pooler.address()] {
-        let (_atoll, mut client) = over(&format!("postgres://postgres@{address}/postgres"));
+        let (_atoll, mut client) = start_with_site(&format!("postgres://postgres@{address}/postgres"));
         run(
             &mut client,
             "CREATE TABLE told (id int PRIMARY KEY, session text) TABLESPACE s OPTIONS (table 'public.told')",
@@ -58,7 +58,7 @@ fn sessions_are_the_same_behind_pgbouncer() {
 }
 
 /// Freezes all rows and advances the server's next transaction ID to about `next`, simulating years of use.
-fn age(server: &mut PostgreSql, next: u32) {
+fn advance_transaction_id(server: &mut PostgreSql, next: u32) {
     let data = PathBuf::from(rows(&mut connect(server), "SHOW data_directory").remove(0));
     for database in ["postgres", "template1", "template0"] {
         let mut client =
@@ -76,33 +76,34 @@ fn age(server: &mut PostgreSql, next: u32) {
     }
     server.crash();
     // The number of transaction statuses in each `pg_xact` file.
-    const IN_A_FILE: u32 = 1 << 20;
-    let file = next / IN_A_FILE;
+    const XACTS_PER_FILE: u32 = 1 << 20;
+    let file = next / XACTS_PER_FILE;
     let (account, states) = (server_account().expect("accounts"), data.join(format!("pg_xact/{file:04X}")));
-    std::fs::write(&states, vec![0; IN_A_FILE as usize / 4]).expect("should write the pg_xact file");
+    std::fs::write(&states, vec![0; XACTS_PER_FILE as usize / 4]).expect("should write the pg_xact file");
     let programs = postgres_programs().expect("PostgreSQL should be installed");
     let mut reset = Command::new(programs.join("pg_resetwal"));
     if let Some((uid, gid)) = account {
         std::os::unix::fs::chown(&states, Some(uid), Some(gid)).expect("should change the file's owner");
         reset.uid(uid).gid(gid);
     }
-    let reset = reset.arg("-x").arg((file * IN_A_FILE + 100).to_string()).arg(&data).output().expect("pg_resetwal");
+    let reset =
+        reset.arg("-x").arg((file * XACTS_PER_FILE + 100).to_string()).arg(&data).output().expect("pg_resetwal");
     assert!(reset.status.success(), "{reset:?}");
     server.start_again().unwrap_or_else(|e| panic!("{e}"));
 }
 
 /// A row keeps its `xmin` after it is frozen, so after wraparound that value can appear to be in the future.
 #[test]
-fn rows_outlive_the_numbers_of_transactions() {
+fn rows_survive_transaction_id_wraparound() {
     let mut server = PostgreSql::start();
     run(&mut connect(&server), "ALTER DATABASE template0 ALLOW_CONNECTIONS true");
-    let way = Forwarder::to(server.address()).expect("forwarder should bind a port");
-    let (_atoll, mut client) = over(&format!("postgres://postgres@{}/postgres", way.address()));
+    let forwarder = Forwarder::to(server.address()).expect("forwarder should bind a port");
+    let (_atoll, mut client) = start_with_site(&format!("postgres://postgres@{}/postgres", forwarder.address()));
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int) WITH (sites = 's')");
     run(&mut client, "INSERT INTO t SELECT g, 0 FROM generate_series(1, 3) g");
     for (round, next) in [1_700_000_000, 3_400_000_000].into_iter().enumerate() {
-        age(&mut server, next);
-        way.lead_to(server.address());
+        advance_transaction_id(&mut server, next);
+        forwarder.redirect_to(server.address());
         let deadline = Instant::now() + Duration::from_secs(30);
         while client.query("SELECT n FROM t").is_err() {
             assert!(Instant::now() < deadline, "the site did not become available again");
@@ -119,42 +120,42 @@ fn rows_outlive_the_numbers_of_transactions() {
 
 /// A NOT NULL constraint that is NOT VALID does not guarantee that the column has no NULLs (PostgreSQL 18).
 #[test]
-fn a_constraint_that_is_not_valid_is_none() {
+fn ignores_not_valid_constraint() {
     let server = PostgreSql::start();
-    let mut there = connect(&server);
-    if rows(&mut there, "SELECT current_setting('server_version_num')::int >= 180000") != ["t"] {
+    let mut site_client = connect(&server);
+    if rows(&mut site_client, "SELECT current_setting('server_version_num')::int >= 180000") != ["t"] {
         return;
     }
-    run(&mut there, "CREATE TABLE people (id int PRIMARY KEY, name text)");
-    run(&mut there, "INSERT INTO people VALUES (1, NULL)");
-    run(&mut there, "ALTER TABLE people ADD CONSTRAINT named NOT NULL name NOT VALID");
-    let (_atoll, mut client) = over(&server.url());
+    run(&mut site_client, "CREATE TABLE people (id int PRIMARY KEY, name text)");
+    run(&mut site_client, "INSERT INTO people VALUES (1, NULL)");
+    run(&mut site_client, "ALTER TABLE people ADD CONSTRAINT named NOT NULL name NOT VALID");
+    let (_atoll, mut client) = start_with_site(&server.url());
     let adopt = "CREATE TABLE people (id int PRIMARY KEY, name text NOT NULL) TABLESPACE s OPTIONS (table 'people')";
-    assert_eq!(refused(&mut client, adopt).0, "42804");
+    assert_eq!(expect_sql_error(&mut client, adopt).0, "42804");
     run(&mut client, "IMPORT FOREIGN SCHEMA public FROM SERVER s");
     assert_eq!(rows(&mut client, "SELECT id FROM people WHERE name IS NULL"), ["1"]);
-    run(&mut there, "UPDATE people SET name = 'Ann'");
-    run(&mut there, "ALTER TABLE people VALIDATE CONSTRAINT named");
+    run(&mut site_client, "UPDATE people SET name = 'Ann'");
+    run(&mut site_client, "ALTER TABLE people VALIDATE CONSTRAINT named");
     run(&mut client, "DROP TABLE people");
     run(&mut client, adopt);
 }
 
 /// Text values are equal if their bytes are equal, regardless of their columns' collations.
 #[test]
-fn texts_of_different_collations_meet() {
+fn compares_text_across_collations() {
     let server = PostgreSql::start();
-    let mut there = connect(&server);
-    let (_atoll, mut client) = over(&server.url());
+    let mut site_client = connect(&server);
+    let (_atoll, mut client) = start_with_site(&server.url());
     for (table, collation) in [("a", "C.utf8"), ("b", "POSIX"), ("c", "default")] {
-        run(&mut there, &format!("CREATE TABLE {table} (id int PRIMARY KEY, x text COLLATE \"{collation}\")"));
-        run(&mut there, &format!("INSERT INTO {table} VALUES (1, 'one'), (2, '{table}'), (3, NULL)"));
+        run(&mut site_client, &format!("CREATE TABLE {table} (id int PRIMARY KEY, x text COLLATE \"{collation}\")"));
+        run(&mut site_client, &format!("INSERT INTO {table} VALUES (1, 'one'), (2, '{table}'), (3, NULL)"));
         let adopted = format!("TABLESPACE s OPTIONS (table 'public.{table}')");
         run(&mut client, &format!("CREATE TABLE {table} (id int PRIMARY KEY, x text) {adopted}"));
     }
     run(&mut client, "CREATE TABLE d (id int PRIMARY KEY, x text) WITH (sites = 's')");
     run(&mut client, "INSERT INTO d VALUES (1, 'one'), (2, 'd'), (3, NULL)");
     for (one, other) in [("a", "b"), ("a", "c"), ("a", "d"), ("b", "d"), ("c", "d")] {
-        for (query, answer) in [
+        for (query, expected) in [
             ("SELECT l.id FROM L l JOIN R r ON l.x = r.x", &["1"][..]),
             ("SELECT l.id FROM L l JOIN R r ON l.id = r.id WHERE l.x <> r.x", &["2"]),
             ("SELECT l.id FROM L l JOIN R r ON l.id = r.id WHERE l.x IN (r.x, 'x')", &["1"]),
@@ -170,20 +171,20 @@ fn texts_of_different_collations_meet() {
             ("SELECT max(coalesce(l.x, r.x)) FROM L l JOIN R r ON l.id = r.id", &["one"]),
         ] {
             let query = query.replace("L l", &format!("{one} l")).replace("R r", &format!("{other} r"));
-            assert_eq!(rows(&mut client, &query), answer, "{query}");
+            assert_eq!(rows(&mut client, &query), expected, "{query}");
         }
     }
 }
 
 /// MariaDB limits the total number of prepared statements. When the limit is reached, the error names the setting.
 #[test]
-fn few_prepared_statements() {
+fn reports_prepared_statement_limit() {
     let mut server = MariaDb::start(&["max-prepared-stmt-count=0"]).expect("MariaDB should start");
     let (atoll, url) = (Atoll::start(), server.fresh_database().expect("should create a database"));
     let mut client = connect(&atoll);
     run(&mut client, &format!("CREATE SITE s ENGINE mysql OPTIONS (url '{url}')"));
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY) WITH (sites = 's')");
-    let (code, message) = refused(&mut client, "INSERT INTO t VALUES (1)");
+    let (code, message) = expect_sql_error(&mut client, "INSERT INTO t VALUES (1)");
     assert_eq!(code, "54000", "{message}");
     assert!(message.contains("max_prepared_stmt_count"), "{message}");
 }
@@ -191,7 +192,7 @@ fn few_prepared_statements() {
 /// The server's certificate must be signed by the CA in `sslrootcert`. As in libpq, `require` then skips only the host
 /// name check.
 #[test]
-fn an_authority_that_is_named_has_signed() {
+fn verifies_certificate_against_sslrootcert() {
     let mut server = PostgreSql::start();
     let data = PathBuf::from(rows(&mut connect(&server), "SHOW data_directory").remove(0));
     let (atoll, own, other) = (Atoll::start(), data.join("own"), data.join("other"));

@@ -1,8 +1,8 @@
 //! End-to-end tests for external databases as sites: adopting tables, importing schemas, altering sites, and inspecting
 //! and resolving distributed transactions. No site password may ever be displayed.
 
-use atoll_e2e::asking::{connect, refused, rows, run};
 use atoll_e2e::server::{Atoll, Crash as _, PostgreSql, Server, atoll_command};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 use std::process::Output;
 use std::time::{Duration, Instant};
@@ -29,7 +29,7 @@ const VIEWS: [&str; 15] = [
     "pg_roles",
 ];
 
-struct World {
+struct Fixture {
     atoll: Atoll,
     hongkong: PostgreSql,
     beijing: PostgreSql,
@@ -39,23 +39,23 @@ fn site_url(server: &PostgreSql) -> String {
     format!("postgres://{}:{PASSWORD}@{}/{}", server.user(), server.address(), server.database())
 }
 
-impl World {
-    fn start() -> (World, Client) {
-        let world = World { atoll: Atoll::start(), hongkong: PostgreSql::start(), beijing: PostgreSql::start() };
-        let mut client = connect(&world.atoll);
-        for (name, server) in [("hongkong", &world.hongkong), ("beijing", &world.beijing)] {
+impl Fixture {
+    fn start() -> (Fixture, Client) {
+        let fixture = Fixture { atoll: Atoll::start(), hongkong: PostgreSql::start(), beijing: PostgreSql::start() };
+        let mut client = connect(&fixture.atoll);
+        for (name, server) in [("hongkong", &fixture.hongkong), ("beijing", &fixture.beijing)] {
             run(&mut client, &format!("CREATE SITE {name} ENGINE postgres OPTIONS (url '{}')", site_url(server)));
         }
-        (world, client)
+        (fixture, client)
     }
 }
 
 const USERS: &str = "CREATE TABLE users (uid text PRIMARY KEY, name varchar(40), region text NOT NULL)";
 
 #[test]
-fn tables_that_are_there_become_fragments() {
-    let (world, mut client) = World::start();
-    let mut hongkong = connect(&world.hongkong);
+fn adopts_existing_tables_as_fragments() {
+    let (fixture, mut client) = Fixture::start();
+    let mut hongkong = connect(&fixture.hongkong);
     run(&mut hongkong, USERS);
     run(&mut hongkong, "INSERT INTO users SELECT 'h' || n, 'Name ' || n, 'hk' FROM generate_series(1, 100) n");
     run(
@@ -66,7 +66,7 @@ fn tables_that_are_there_become_fragments() {
     let adopt = "CREATE TABLE users_hk PARTITION OF users FOR VALUES IN ('hk') TABLESPACE hongkong OPTIONS (table 'public.users')";
     run(&mut hongkong, "INSERT INTO users VALUES ('b1', NULL, 'bj')");
     assert_eq!(
-        refused(&mut client, adopt),
+        expect_sql_error(&mut client, adopt),
         ("23514".into(), "1 row of the adopted table does not belong to fragment \"users_hk\"".into())
     );
     run(&mut hongkong, "DELETE FROM users WHERE uid = 'b1'");
@@ -78,12 +78,12 @@ fn tables_that_are_there_become_fragments() {
     run(&mut client, "INSERT INTO users VALUES ('h101', 'Ann', 'hk'), ('b1', 'Bo', 'bj')");
     run(&mut client, "UPDATE users SET name = 'Anne' WHERE uid = 'h101'");
     assert_eq!(rows(&mut hongkong, "SELECT name FROM users WHERE uid = 'h101'"), ["Anne"]);
-    assert_eq!(refused(&mut client, "INSERT INTO users VALUES ('h1', 'again', 'bj')").0, "23505");
-    assert_eq!(refused(&mut client, "INSERT INTO users VALUES ('m1', 'Marvin', 'mars')").0, "23514");
+    assert_eq!(expect_sql_error(&mut client, "INSERT INTO users VALUES ('h1', 'again', 'bj')").0, "23505");
+    assert_eq!(expect_sql_error(&mut client, "INSERT INTO users VALUES ('m1', 'Marvin', 'mars')").0, "23514");
     // Changes made directly at the site are visible immediately.
     run(&mut hongkong, "UPDATE users SET name = 'Zoe' WHERE uid = 'h2'");
     assert_eq!(rows(&mut client, "SELECT name FROM users WHERE uid = 'h2'"), ["Zoe"]);
-    assert_eq!(refused(&mut client, "ALTER TABLE users ADD COLUMN age int").0, "0A000");
+    assert_eq!(expect_sql_error(&mut client, "ALTER TABLE users ADD COLUMN age int").0, "0A000");
 
     run(&mut client, "TRUNCATE users");
     assert_eq!(rows(&mut hongkong, "SELECT count(*) FROM users"), ["0"]);
@@ -93,16 +93,16 @@ fn tables_that_are_there_become_fragments() {
     assert_eq!(rows(&mut hongkong, "SELECT uid FROM users"), ["h1"]);
 
     // Adopt the table as a single fragment, first with a CHECK that its rows violate.
-    let whole = |check: &str| {
+    let adopt_whole = |check: &str| {
         format!(
             "CREATE TABLE people (uid text PRIMARY KEY {check}, name varchar(40), region text NOT NULL) \
              TABLESPACE hongkong OPTIONS (table 'users')"
         )
     };
-    assert_eq!(refused(&mut client, &whole("CHECK (uid > 'x')")).0, "23514");
-    run(&mut client, &whole(""));
+    assert_eq!(expect_sql_error(&mut client, &adopt_whole("CHECK (uid > 'x')")).0, "23514");
+    run(&mut client, &adopt_whole(""));
     assert_eq!(rows(&mut client, "SELECT uid, region FROM people"), ["h1,hk"]);
-    let (_, message) = refused(
+    let (_, message) = expect_sql_error(
         &mut client,
         "CREATE TABLE twice (uid text PRIMARY KEY, name varchar(40), region text NOT NULL) \
          TABLESPACE hongkong OPTIONS (table 'public.users')",
@@ -112,8 +112,8 @@ fn tables_that_are_there_become_fragments() {
 
 #[test]
 fn schemas_are_imported() {
-    let (world, mut client) = World::start();
-    let mut hongkong = connect(&world.hongkong);
+    let (fixture, mut client) = Fixture::start();
+    let mut hongkong = connect(&fixture.hongkong);
     for sql in [
         "CREATE TABLE customers (id serial PRIMARY KEY, email text NOT NULL UNIQUE, since timestamptz DEFAULT now(), kind text DEFAULT 'plain'::text)",
         "INSERT INTO customers (email) VALUES ('a@x'), ('b@x')",
@@ -124,7 +124,7 @@ fn schemas_are_imported() {
     ] {
         run(&mut hongkong, sql);
     }
-    let (sqlstate, message) = refused(&mut client, "IMPORT FOREIGN SCHEMA public FROM SERVER hongkong");
+    let (sqlstate, message) = expect_sql_error(&mut client, "IMPORT FOREIGN SCHEMA public FROM SERVER hongkong");
     assert_eq!(sqlstate, "0A000");
     assert_eq!(message, "2 tables of schema \"public\" of site \"hongkong\" cannot be imported");
     assert_eq!(rows(&mut client, "SELECT count(*) FROM atoll.tables"), ["0"]);
@@ -134,34 +134,37 @@ fn schemas_are_imported() {
         rows(&mut client, "INSERT INTO customers (email) VALUES ('c@x') RETURNING id, kind, since IS NOT NULL"),
         ["3,plain,t"]
     );
-    assert_eq!(refused(&mut client, "INSERT INTO customers (email) VALUES ('a@x')").0, "23505");
-    assert_eq!(refused(&mut client, "INSERT INTO customers (email) VALUES (NULL)").0, "23502");
+    assert_eq!(expect_sql_error(&mut client, "INSERT INTO customers (email) VALUES ('a@x')").0, "23505");
+    assert_eq!(expect_sql_error(&mut client, "INSERT INTO customers (email) VALUES (NULL)").0, "23502");
     // The site enforces its own foreign key.
-    assert_eq!(refused(&mut client, "INSERT INTO orders (customer, total) VALUES (99, 1)").0, "23503");
+    assert_eq!(expect_sql_error(&mut client, "INSERT INTO orders (customer, total) VALUES (99, 1)").0, "23503");
     run(&mut client, "INSERT INTO orders (customer, total) VALUES (1, 12.5)");
     assert_eq!(
         rows(&mut client, "SELECT email, total FROM customers JOIN orders ON customers.id = customer"),
         ["a@x,12.50"]
     );
-    assert_eq!(refused(&mut client, "IMPORT FOREIGN SCHEMA public LIMIT TO (nothing) FROM SERVER hongkong").0, "42P01");
-    assert_eq!(refused(&mut client, "IMPORT FOREIGN SCHEMA elsewhere FROM SERVER hongkong").0, "3F000");
-    assert_eq!(refused(&mut client, "IMPORT FOREIGN SCHEMA atoll FROM SERVER hongkong").0, "3F000");
-    assert_eq!(refused(&mut client, "IMPORT FOREIGN SCHEMA public FROM SERVER nowhere").0, "42704");
+    assert_eq!(
+        expect_sql_error(&mut client, "IMPORT FOREIGN SCHEMA public LIMIT TO (nothing) FROM SERVER hongkong").0,
+        "42P01"
+    );
+    assert_eq!(expect_sql_error(&mut client, "IMPORT FOREIGN SCHEMA elsewhere FROM SERVER hongkong").0, "3F000");
+    assert_eq!(expect_sql_error(&mut client, "IMPORT FOREIGN SCHEMA atoll FROM SERVER hongkong").0, "3F000");
+    assert_eq!(expect_sql_error(&mut client, "IMPORT FOREIGN SCHEMA public FROM SERVER nowhere").0, "42704");
     run(&mut client, "CREATE ROLE clerk LOGIN");
-    let mut clerk = Client::connect(world.atoll.address(), "clerk", "atoll").unwrap_or_else(|e| panic!("{e}"));
-    assert_eq!(refused(&mut clerk, "IMPORT FOREIGN SCHEMA public FROM SERVER hongkong").0, "42501");
-    assert_eq!(refused(&mut clerk, "SELECT atoll.resolve_transaction('x', 'commit')").0, "42501");
+    let mut clerk = Client::connect(fixture.atoll.address(), "clerk", "atoll").unwrap_or_else(|e| panic!("{e}"));
+    assert_eq!(expect_sql_error(&mut clerk, "IMPORT FOREIGN SCHEMA public FROM SERVER hongkong").0, "42501");
+    assert_eq!(expect_sql_error(&mut clerk, "SELECT atoll.resolve_transaction('x', 'commit')").0, "42501");
 }
 
 #[test]
 fn sites_are_altered_and_passwords_are_not_shown() {
-    let (world, mut client) = World::start();
+    let (fixture, mut client) = Fixture::start();
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY) TABLESPACE hongkong");
-    let url = site_url(&world.hongkong);
-    let mut told = vec![];
+    let url = site_url(&fixture.hongkong);
+    let mut outputs = vec![];
     for (sql, sqlstate) in [
         (format!("ALTER SITE hongkong OPTIONS (SET url '{url}nowhere')"), "08006"),
-        (format!("ALTER SITE hongkong OPTIONS (SET url '{}')", site_url(&world.beijing)), "42P01"),
+        (format!("ALTER SITE hongkong OPTIONS (SET url '{}')", site_url(&fixture.beijing)), "42P01"),
         (format!("ALTER SITE hongkong OPTIONS (ADD url '{url}')"), "42710"),
         (format!("ALTER SITE hongkong OPTIONS (SET url '{url}?nonsense=1')"), "22023"),
         (format!("ALTER SITE hongkong OPTIONS (SET url '{url}' '{url}')"), "42601"),
@@ -169,9 +172,9 @@ fn sites_are_altered_and_passwords_are_not_shown() {
         (format!("ALTER SITE nowhere OPTIONS (SET url '{url}')"), "42704"),
         (format!("CREATE SITE x ENGINE postgres OPTIONS (uri '{url}')"), "22023"),
     ] {
-        let (got, message) = refused(&mut client, &sql);
+        let (got, message) = expect_sql_error(&mut client, &sql);
         assert_eq!(got, sqlstate, "{sql}: {message}");
-        told.push(message);
+        outputs.push(message);
     }
     run(
         &mut client,
@@ -179,28 +182,28 @@ fn sites_are_altered_and_passwords_are_not_shown() {
     );
     run(&mut client, "INSERT INTO t VALUES (1)");
     let altered = "SELECT count(*) > 0 FROM pg_stat_activity WHERE application_name = 'altered'";
-    assert_eq!(rows(&mut connect(&world.hongkong), altered), ["t"]);
+    assert_eq!(rows(&mut connect(&fixture.hongkong), altered), ["t"]);
 
     // The password must not appear in any error, view, setting or log line.
     for view in VIEWS {
         let shown = rows(&mut client, &format!("SELECT * FROM {view}"));
-        told.extend(shown);
+        outputs.extend(shown);
     }
-    told.extend(rows(&mut client, "SHOW ALL"));
-    told.push(std::fs::read_to_string(world.atoll.log()).unwrap_or_else(|e| panic!("{e}")));
-    if let Some(shown) = told.iter().find(|text| text.contains(PASSWORD)) {
+    outputs.extend(rows(&mut client, "SHOW ALL"));
+    outputs.push(std::fs::read_to_string(fixture.atoll.log()).unwrap_or_else(|e| panic!("{e}")));
+    if let Some(shown) = outputs.iter().find(|text| text.contains(PASSWORD)) {
         panic!("a password was exposed: {shown}");
     }
 }
 
-fn txn(world: &World, arguments: &[&str]) -> Output {
+fn txn(fixture: &Fixture, arguments: &[&str]) -> Output {
     let mut command = atoll_command().unwrap_or_else(|e| panic!("{e}"));
-    command.arg("txn").args(arguments).args(["--format", "csv", "--url", &world.atoll.url()]);
+    command.arg("txn").args(arguments).args(["--format", "csv", "--url", &fixture.atoll.url()]);
     command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"))
 }
 
 #[test]
-fn a_server_on_this_host_is_reached_by_its_socket() {
+fn connects_to_local_server_over_unix_socket() {
     let (atoll, server) = (Atoll::start(), PostgreSql::start());
     let mut client = connect(&atoll);
     run(&mut client, &format!("CREATE SITE near ENGINE postgres OPTIONS (url '{}')", server.socket_url()));
@@ -213,8 +216,8 @@ fn a_server_on_this_host_is_reached_by_its_socket() {
 }
 
 #[test]
-fn transactions_are_seen_and_resolved() {
-    let (mut world, mut client) = World::start();
+fn lists_and_resolves_distributed_transactions() {
+    let (mut fixture, mut client) = Fixture::start();
     run(&mut client, "CREATE TABLE t (id int, region text, PRIMARY KEY (id, region)) PARTITION BY LIST (region)");
     for (region, site) in [("hk", "hongkong"), ("bj", "beijing")] {
         run(
@@ -225,7 +228,7 @@ fn transactions_are_seen_and_resolved() {
     run(&mut client, "BEGIN");
     run(&mut client, "INSERT INTO t VALUES (1, 'hk'), (1, 'bj')");
     let open = "SELECT state, participants, has_writes, transaction_name FROM atoll.transactions WHERE has_writes";
-    let shown = rows(&mut connect(&world.atoll), open);
+    let shown = rows(&mut connect(&fixture.atoll), open);
     assert!(shown == ["active,{hongkong,beijing},t,-"] || shown == ["active,{beijing,hongkong},t,-"], "{shown:?}");
     run(&mut client, "COMMIT");
     let log = "SELECT outcome, participants, created_at <= ended_at, reason FROM atoll.transactions_log \
@@ -240,31 +243,37 @@ fn transactions_are_seen_and_resolved() {
     assert_eq!(rows(&mut client, "SELECT count(*) FROM atoll.in_doubt"), ["0"]);
 
     // Simulate a prepared transaction left behind by another node that has failed.
-    let left = format!("atoll_{cluster}_9-1_1");
-    let mut hongkong = connect(&world.hongkong);
+    let orphan = format!("atoll_{cluster}_9-1_1");
+    let mut hongkong = connect(&fixture.hongkong);
     let site = rows(&mut client, "SELECT site_id FROM atoll.sites WHERE name = 'hongkong'").remove(0);
     run(&mut hongkong, "CREATE TABLE marks (id int)");
     run(&mut hongkong, "BEGIN");
     run(&mut hongkong, "INSERT INTO marks VALUES (1)");
-    run(&mut hongkong, &format!("PREPARE TRANSACTION '{left}_{site}'"));
+    run(&mut hongkong, &format!("PREPARE TRANSACTION '{orphan}_{site}'"));
     let in_doubt = "SELECT site, transaction_name, owner, decision, age_ms >= 0, problem FROM atoll.in_doubt";
-    assert_eq!(rows(&mut client, in_doubt), [format!("hongkong,{left},another node,-,t,-")]);
-    let listed = txn(&world, &["list"]);
-    assert!(listed.status.success() && String::from_utf8_lossy(&listed.stdout).contains(&left), "{listed:?}");
-    assert_eq!(refused(&mut client, &format!("SELECT atoll.resolve_transaction('{left}', 'perhaps')")).0, "22023");
-    assert_eq!(refused(&mut client, &format!("SELECT atoll.resolve_transaction('{name}', 'rollback')")).0, "42704");
-    let resolved = txn(&world, &["resolve", &left, "commit"]);
+    assert_eq!(rows(&mut client, in_doubt), [format!("hongkong,{orphan},another node,-,t,-")]);
+    let listed = txn(&fixture, &["list"]);
+    assert!(listed.status.success() && String::from_utf8_lossy(&listed.stdout).contains(&orphan), "{listed:?}");
+    assert_eq!(
+        expect_sql_error(&mut client, &format!("SELECT atoll.resolve_transaction('{orphan}', 'perhaps')")).0,
+        "22023"
+    );
+    assert_eq!(
+        expect_sql_error(&mut client, &format!("SELECT atoll.resolve_transaction('{name}', 'rollback')")).0,
+        "42704"
+    );
+    let resolved = txn(&fixture, &["resolve", &orphan, "commit"]);
     assert!(resolved.status.success(), "{resolved:?}");
     assert_eq!(rows(&mut hongkong, "SELECT count(*) FROM marks"), ["1"]);
-    let again = txn(&world, &["resolve", &left, "commit"]);
+    let again = txn(&fixture, &["resolve", &orphan, "commit"]);
     assert_eq!(again.status.code(), Some(1), "{again:?}");
     assert_eq!(rows(&mut client, "SELECT reason FROM atoll.transactions_log LIMIT 1"), ["resolved by hand"]);
 
     // The transaction log survives a restart, and a site that is down is reported.
-    world.atoll.kill();
-    world.atoll.restart().unwrap_or_else(|e| panic!("{e}"));
-    world.beijing.crash();
-    let mut client = connect(&world.atoll);
+    fixture.atoll.kill();
+    fixture.atoll.restart().unwrap_or_else(|e| panic!("{e}"));
+    fixture.beijing.crash();
+    let mut client = connect(&fixture.atoll);
     assert_eq!(
         rows(&mut client, &format!("SELECT outcome FROM atoll.transactions_log WHERE transaction_name = '{name}'")),
         ["committed"]
@@ -274,31 +283,31 @@ fn transactions_are_seen_and_resolved() {
 }
 
 #[test]
-fn a_server_that_takes_no_prepared_transactions() {
-    let (world, mut client) = World::start();
+fn rejects_distributed_commit_without_prepared_transactions() {
+    let (fixture, mut client) = Fixture::start();
     let mut plain = PostgreSql::start();
     plain.set("max_prepared_transactions=0");
     plain.crash();
     plain.start_again().unwrap_or_else(|e| panic!("{e}"));
-    let mut there = connect(&plain);
-    run(&mut there, "CREATE TABLE t (id int, region text, PRIMARY KEY (id, region))");
+    let mut site_client = connect(&plain);
+    run(&mut site_client, "CREATE TABLE t (id int, region text, PRIMARY KEY (id, region))");
     run(&mut client, &format!("CREATE SITE plain ENGINE postgres OPTIONS (url '{}')", site_url(&plain)));
     run(&mut client, "CREATE TABLE t (id int, region text, PRIMARY KEY (id, region)) PARTITION BY LIST (region)");
     run(&mut client, "CREATE TABLE t_p PARTITION OF t FOR VALUES IN ('p') TABLESPACE plain OPTIONS (table 't')");
     run(&mut client, "CREATE TABLE t_hk PARTITION OF t FOR VALUES IN ('hk') TABLESPACE hongkong");
     run(&mut client, "INSERT INTO t VALUES (1, 'p'), (2, 'p')");
-    let (sqlstate, message) = refused(&mut client, "INSERT INTO t VALUES (3, 'p'), (3, 'hk')");
+    let (sqlstate, message) = expect_sql_error(&mut client, "INSERT INTO t VALUES (3, 'p'), (3, 'hk')");
     assert_eq!(
         (sqlstate.as_str(), message.as_str()),
         ("55000", "prepared transactions are disabled at site \"plain\"")
     );
     assert_eq!(rows(&mut client, "SELECT count(*) FROM t"), ["2"]);
-    drop(world);
+    drop(fixture);
 }
 
 #[test]
-fn more_clients_than_connections_get_through() {
-    let (world, mut client) = World::start();
+fn more_clients_than_pooled_connections_make_progress() {
+    let (fixture, mut client) = Fixture::start();
     for (table, site) in [("west", "hongkong"), ("east", "beijing")] {
         run(&mut client, &format!("ALTER SITE {site} OPTIONS (ADD pool_size '3')"));
         run(&mut client, &format!("CREATE TABLE {table} (id int PRIMARY KEY, n int) WITH (sites = '{site}')"));
@@ -307,9 +316,9 @@ fn more_clients_than_connections_get_through() {
     let began = Instant::now();
     std::thread::scope(|scope| {
         for id in 0..12 {
-            let world = &world;
+            let fixture = &fixture;
             scope.spawn(move || {
-                let mut client = connect(&world.atoll);
+                let mut client = connect(&fixture.atoll);
                 // Half of the clients access the sites in the opposite order.
                 let mut tables = ["west", "east"];
                 tables.rotate_left(id % 2);
@@ -327,19 +336,19 @@ fn more_clients_than_connections_get_through() {
 }
 
 #[test]
-fn read_consistency_is_a_transactions_own() {
-    let (_world, mut client) = World::start();
+fn read_consistency_is_fixed_per_transaction() {
+    let (_fixture, mut client) = Fixture::start();
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY) WITH (fragments = 2, sites = 'hongkong, beijing')");
     run(&mut client, "INSERT INTO t SELECT generate_series(1, 10)");
     assert_eq!(rows(&mut client, "SHOW atoll.read_consistency"), ["cluster"]);
-    assert_eq!(refused(&mut client, "SET atoll.read_consistency = 'both'").0, "22023");
+    assert_eq!(expect_sql_error(&mut client, "SET atoll.read_consistency = 'both'").0, "22023");
     run(&mut client, "SET atoll.read_consistency = 'site'");
     assert_eq!(rows(&mut client, "SELECT count(*) FROM t"), ["10"]);
     run(&mut client, "BEGIN");
     run(&mut client, "SET LOCAL atoll.read_consistency = 'cluster'");
     assert_eq!(rows(&mut client, "SELECT count(*) FROM t"), ["10"]);
     assert_eq!(
-        refused(&mut client, "SET atoll.read_consistency = 'site'"),
+        expect_sql_error(&mut client, "SET atoll.read_consistency = 'site'"),
         ("25001".into(), "SET atoll.read_consistency must be called before any query".into())
     );
     run(&mut client, "ROLLBACK");

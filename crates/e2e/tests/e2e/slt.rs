@@ -18,7 +18,7 @@ use std::path::PathBuf;
 /// Returns the known differences from PostgreSQL for a layout, from `tests/slt/known-failures.txt`. Each line has the
 /// layouts, script and statement, separated by tabs. The test fails on an unlisted failure and also on a listed
 /// statement that passes, so the list cannot become stale.
-fn known(label: &str, run: &[PathBuf]) -> BTreeSet<(String, String)> {
+fn known_failures(label: &str, run: &[PathBuf]) -> BTreeSet<(String, String)> {
     let path = atoll_e2e::repository().join("tests/slt/known-failures.txt");
     let text = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     let chosen: Vec<String> = run.iter().filter_map(|p| Some(p.file_name()?.to_string_lossy().into_owned())).collect();
@@ -27,23 +27,23 @@ fn known(label: &str, run: &[PathBuf]) -> BTreeSet<(String, String)> {
         .filter_map(|line| {
             let mut fields = line.splitn(3, '\t');
             let (layouts, script, sql) = (fields.next()?, fields.next()?, fields.next()?);
-            let here = layouts.split(',').any(|l| l == label) && chosen.iter().any(|c| c == script);
-            here.then(|| (script.to_string(), sql.to_string()))
+            let applies = layouts.split(',').any(|l| l == label) && chosen.iter().any(|c| c == script);
+            applies.then(|| (script.to_string(), sql.to_string()))
         })
         .collect()
 }
 
 fn report(label: &str, run: &[PathBuf], count: usize, failures: &[Failure]) {
     let key = |f: &Failure| {
-        let script = f.place.rsplit_once(':').map_or(f.place.as_str(), |(script, _)| script);
+        let script = f.location.rsplit_once(':').map_or(f.location.as_str(), |(script, _)| script);
         (script.to_string(), f.sql.split_whitespace().collect::<Vec<_>>().join(" "))
     };
-    let known = known(label, run);
+    let known = known_failures(label, run);
     let failed: BTreeSet<_> = failures.iter().map(key).collect();
     let new: Vec<&Failure> = failures.iter().filter(|f| !known.contains(&key(f))).collect();
     println!("{label}: {count} records, {} failed, {} of them unexpectedly", failures.len(), new.len());
     for failure in &new {
-        println!("\n{} [{label}]\n{}\n{}", failure.place, failure.sql, failure.difference);
+        println!("\n{} [{label}]\n{}\n{}", failure.location, failure.sql, failure.difference);
     }
     let passing: Vec<_> = known.difference(&failed).collect();
     assert!(count > 0, "no record was run");
@@ -61,19 +61,19 @@ fn on_atoll(layout: Layout, protocol: Protocol) {
 /// Returns the scripts to run under a layout.
 fn scripts_for(layout: Layout, protocol: Protocol) -> Vec<PathBuf> {
     let is_reference = layout == Layout::OneSite && protocol == Protocol::Simple;
-    let takes_all = is_reference || atoll_e2e::is_thorough() || std::env::var_os("ATOLL_SLT").is_some();
+    let runs_all = is_reference || atoll_e2e::is_thorough() || std::env::var_os("ATOLL_SLT").is_some();
     let offset = layout as usize + protocol as usize;
-    let is_taken = |(position, path): &(usize, PathBuf)| {
+    let is_selected = |(position, path): &(usize, PathBuf)| {
         let script = Script::read(path);
         // A script that targets particular layouts always runs under them.
         let is_sampled = (position + offset).is_multiple_of(3) || !script.is_for(Layout::OneSite);
-        script.is_for(layout) && (takes_all || is_sampled)
+        script.is_for(layout) && (runs_all || is_sampled)
     };
-    scripts().into_iter().enumerate().filter(is_taken).map(|(_, path)| path).collect()
+    scripts().into_iter().enumerate().filter(is_selected).map(|(_, path)| path).collect()
 }
 
 /// Runs each script on a new server created by `start`.
-fn on_fresh<S: Server>(
+fn on_fresh_servers<S: Server>(
     layout: Layout,
     protocol: Protocol,
     start: impl Fn() -> S,
@@ -97,7 +97,7 @@ fn on_fresh<S: Server>(
 /// Runs the scripts on Atoll. `databases` returns the URLs of fresh databases for each script, which become its first
 /// sites.
 fn on_sites(layout: Layout, protocol: Protocol, databases: impl FnMut() -> Vec<String>) {
-    on_fresh(layout, protocol, Atoll::start, databases);
+    on_fresh_servers(layout, protocol, Atoll::start, databases);
 }
 
 #[test]
@@ -170,12 +170,12 @@ fn three_replica_groups() {
 
 #[test]
 fn three_nodes() {
-    on_fresh(Layout::Nodes, Protocol::Simple, || Cluster::start(3), Vec::new);
+    on_fresh_servers(Layout::Nodes, Protocol::Simple, || Cluster::start(3), Vec::new);
 }
 
 #[test]
-fn one_node_asked_through_another() {
-    on_fresh(Layout::OtherNode, Protocol::Simple, || Cluster::start(2), Vec::new);
+fn one_node_queried_through_another() {
+    on_fresh_servers(Layout::OtherNode, Protocol::Simple, || Cluster::start(2), Vec::new);
 }
 
 fn database(server: &mut PostgreSql) -> String {
@@ -208,7 +208,7 @@ fn two_mariadb_servers() {
 }
 
 #[test]
-fn an_engine_of_each_kind() {
+fn mixed_engines() {
     let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
     on_sites(Layout::Engines, Protocol::Simple, || vec![database(&mut postgres), mariadb_database(&mut mariadb)]);
 }
@@ -216,5 +216,10 @@ fn an_engine_of_each_kind() {
 /// The scripts' tables are small, so with embedded sites most of their queries would otherwise bypass the planner.
 #[test]
 fn without_small_plans() {
-    on_fresh(Layout::Hash, Protocol::Simple, || Atoll::start().with_setting("SET atoll.small_plans = off"), Vec::new);
+    on_fresh_servers(
+        Layout::Hash,
+        Protocol::Simple,
+        || Atoll::start().with_setting("SET atoll.small_plans = off"),
+        Vec::new,
+    );
 }

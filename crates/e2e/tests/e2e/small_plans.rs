@@ -1,8 +1,8 @@
 //! Tests that small plans return the same results as PostgreSQL, whichever access path, join order and row limit an
 //! execution chooses.
 
-use atoll_e2e::asking::{connect, run};
 use atoll_e2e::server::{Atoll, PostgreSql};
+use atoll_e2e::sql_helpers::{connect, run};
 
 const ROWS: &str = "
 INSERT INTO c SELECT i, CASE WHEN i % 7 > 0 THEN 'city ' || i % 7 END FROM generate_series(1, 300) g(i) WHERE i % 4 > 0;
@@ -39,12 +39,12 @@ const QUERIES: &[&str] = &[
 ];
 
 #[test]
-fn they_answer_as_postgresql_does() {
-    const ANSWERED: &str = "atoll_small_plans_total{outcome=\"answered\"}";
+fn small_plans_match_postgresql() {
+    const SMALL_PLANS_METRIC: &str = "atoll_small_plans_total{outcome=\"answered\"}";
     let (atoll, postgres) = (Atoll::start(), PostgreSql::start());
-    let (mut ours, mut theirs) = (connect(&atoll), connect(&postgres));
+    let (mut atoll_client, mut postgres_client) = (connect(&atoll), connect(&postgres));
     for options in ["", "WITH (fragments = 3)"] {
-        for (client, options) in [(&mut ours, options), (&mut theirs, "")] {
+        for (client, options) in [(&mut atoll_client, options), (&mut postgres_client, "")] {
             run(client, "DROP TABLE IF EXISTS c, o, i");
             run(client, &format!("CREATE TABLE c (id int PRIMARY KEY, city text) {options}"));
             run(client, &format!("CREATE TABLE o (id int PRIMARY KEY, c int, at int, price numeric(6,2)) {options}"));
@@ -52,19 +52,19 @@ fn they_answer_as_postgresql_does() {
             run(client, ROWS);
         }
         for query in QUERIES {
-            let before = atoll.metric(ANSWERED);
+            let before = atoll.metric(SMALL_PLANS_METRIC);
             for value in ["7", "0", "1", "98", "148", "299", "5990"].map(Some).into_iter().chain([None]) {
-                let expected = theirs.execute(query, &[value]).expect(query).rows;
+                let expected = postgres_client.execute(query, &[value]).expect(query).rows;
                 for small_plans in ["on", "off"] {
-                    run(&mut ours, &format!("SET atoll.small_plans = {small_plans}"));
+                    run(&mut atoll_client, &format!("SET atoll.small_plans = {small_plans}"));
                     assert_eq!(
-                        ours.execute(query, &[value]).expect(query).rows,
+                        atoll_client.execute(query, &[value]).expect(query).rows,
                         expected,
                         "{query}; {value:?} {small_plans}"
                     );
                 }
             }
-            assert!(atoll.metric(ANSWERED) > before, "no small plan was used for {query} {options}");
+            assert!(atoll.metric(SMALL_PLANS_METRIC) > before, "no small plan was used for {query} {options}");
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Tests that results depend neither on rolled-back DDL nor on which session refreshes a materialized view.
 
-use atoll_e2e::asking::{becomes, connect, rows, run};
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::Atoll;
+use atoll_e2e::sql_helpers::{await_query_result, connect, rows, run};
 
 #[test]
-fn a_rolled_back_column_leaves_no_values_in_the_cache() {
+fn rolled_back_column_leaves_no_cached_values() {
     let server = Atoll::start();
     let mut client = connect(&server);
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY)");
@@ -22,7 +22,7 @@ fn a_rolled_back_column_leaves_no_values_in_the_cache() {
 }
 
 #[test]
-fn a_sequence_restart_is_transactional_on_every_node() {
+fn sequence_restart_is_transactional_on_every_node() {
     let cluster = Cluster::start(3);
     let mut clients: Vec<_> = (1..=3).map(|id| connect(cluster.node(id))).collect();
     run(&mut clients[0], "CREATE SEQUENCE q START 5");
@@ -44,7 +44,7 @@ fn a_sequence_restart_is_transactional_on_every_node() {
 }
 
 #[test]
-fn a_refresh_uses_the_settings_of_the_creating_session() {
+fn refresh_uses_settings_of_creating_session() {
     let server = Atoll::start();
     let (mut tokyo, mut utc) = (connect(&server), connect(&server));
     run(&mut tokyo, "SET TimeZone = 'Asia/Tokyo'; SET DateStyle = 'ISO, DMY'");
@@ -55,7 +55,7 @@ fn a_refresh_uses_the_settings_of_the_creating_session() {
     run(&mut tokyo, &format!("CREATE MATERIALIZED VIEW manual AS {query}"));
 
     run(&mut utc, "UPDATE t SET id = 2");
-    becomes(&mut utc, "SELECT id FROM automatic", &["2"]);
+    await_query_result(&mut utc, "SELECT id FROM automatic", &["2"]);
     assert_eq!(rows(&mut utc, "SELECT day, parsed FROM automatic"), ["2024-06-01,2001-01-02"]);
     run(&mut utc, "ALTER MATERIALIZED VIEW automatic SET (refresh = '1 hour')");
     run(&mut utc, "REFRESH MATERIALIZED VIEW automatic");

@@ -4,7 +4,7 @@
 //! The data is loaded with COPY. The queries have no LIMIT, so ties do not affect the results. Rows are compared
 //! regardless of order, and numbers are compared numerically.
 
-use atoll_e2e::compare::{Kind, same_rows, written_row};
+use atoll_e2e::compare::{Kind, format_row, same_rows};
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use atoll_e2e::wire::{Client, Reply};
 use std::fmt::Write as _;
@@ -142,41 +142,41 @@ fn statements(number: usize) -> Vec<(String, bool)> {
         .collect()
 }
 
-fn answer(client: &mut Client, number: usize) -> Result<Reply, String> {
-    let mut answer = Err("no statement returned rows".to_string());
-    for (sql, answers) in statements(number) {
+fn run_query(client: &mut Client, number: usize) -> Result<Reply, String> {
+    let mut result = Err("no statement returned rows".to_string());
+    for (sql, returns_rows) in statements(number) {
         let reply = client.query(&sql).map_err(|e| e.to_string());
         match reply {
-            Ok(reply) if answers => answer = Ok(reply),
+            Ok(reply) if returns_rows => result = Ok(reply),
             Ok(_) => {}
             Err(e) => return Err(e),
         }
     }
-    answer
+    result
 }
 
 fn compare(spread: bool) {
     let (postgres, atoll) = (PostgreSql::start(), Atoll::start());
     let (mut original, mut tested) = (load(&postgres, false), load(&atoll, spread));
     original.query("ANALYZE").expect("statistics");
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for number in 1..=22 {
-        let expected = answer(&mut original, number).unwrap_or_else(|e| panic!("query {number} on PostgreSQL: {e}"));
-        let found = match answer(&mut tested, number) {
+        let expected = run_query(&mut original, number).unwrap_or_else(|e| panic!("query {number} on PostgreSQL: {e}"));
+        let found = match run_query(&mut tested, number) {
             Ok(found) => found,
             Err(e) => {
-                wrong.push(format!("query {number}: {e}"));
+                mismatches.push(format!("query {number}: {e}"));
                 continue;
             }
         };
         let kinds: Vec<Kind> = (expected.columns.iter().flatten())
             .map(|c| if Kind::of(c.type_oid) == Kind::Text { Kind::Text } else { Kind::Real })
             .collect();
-        let written = |reply: &Reply| reply.rows.iter().map(written_row).collect::<Vec<_>>();
+        let written = |reply: &Reply| reply.rows.iter().map(format_row).collect::<Vec<_>>();
         let (a, b) = (written(&expected), written(&found));
         if !same_rows(&kinds, &a, &b, false) {
             let first = |rows: &[String]| rows.iter().take(3).cloned().collect::<Vec<_>>().join("\n  ");
-            wrong.push(format!(
+            mismatches.push(format!(
                 "query {number}: PostgreSQL returned {} rows and Atoll {}; the first rows are\n  {}\nand\n  {}",
                 a.len(),
                 b.len(),
@@ -185,16 +185,16 @@ fn compare(spread: bool) {
             ));
         }
     }
-    assert!(wrong.is_empty(), "{} of 22 queries differ:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{} of 22 queries differ:\n{}", mismatches.len(), mismatches.join("\n"));
 }
 
 #[test]
-fn postgres_answers_with_rows() {
+fn postgres_queries_return_rows() {
     let server = PostgreSql::start();
     let mut client = load(&server, false);
     client.query("ANALYZE").expect("statistics");
     let empty: Vec<usize> = (1..=22)
-        .filter(|n| answer(&mut client, *n).unwrap_or_else(|e| panic!("query {n}: {e}")).rows.is_empty())
+        .filter(|n| run_query(&mut client, *n).unwrap_or_else(|e| panic!("query {n}: {e}")).rows.is_empty())
         .collect();
     assert!(empty.is_empty(), "these queries return no rows and so test nothing: {empty:?}");
 }

@@ -1,14 +1,14 @@
 //! Tests that creating a table with a single replica raises a NOTICE in a cluster, but not on a standalone server.
 
-use atoll_e2e::asking::{becomes, connect, run};
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::Atoll;
+use atoll_e2e::sql_helpers::{await_query_result, connect, run};
 
 #[test]
-fn a_cluster_announces_unreplicated_tables() {
+fn cluster_raises_notice_for_unreplicated_table() {
     let cluster = Cluster::start(3);
     let mut client = connect(cluster.node(1));
-    becomes(&mut client, "SELECT count(DISTINCT node) FROM atoll.sites", &["3"]);
+    await_query_result(&mut client, "SELECT count(DISTINCT node) FROM atoll.sites", &["3"]);
     let unreplicated = Some("table \"t\" is not replicated");
     for (sql, expected) in [
         ("CREATE TABLE t (id int PRIMARY KEY)", unreplicated),
@@ -23,7 +23,7 @@ fn a_cluster_announces_unreplicated_tables() {
 }
 
 #[test]
-fn a_standalone_server_does_not() {
+fn standalone_server_raises_no_notice() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY)");

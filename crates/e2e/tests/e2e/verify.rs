@@ -1,7 +1,7 @@
 //! End-to-end tests for VERIFY and `atoll verify`: their findings, output format and exit status.
 
-use atoll_e2e::asking::{connect, refused, rows, run};
 use atoll_e2e::server::{Atoll, PostgreSql, Server, atoll_command};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use std::process::Output;
 
 fn verify(atoll: &Atoll, arguments: &[&str]) -> Output {
@@ -11,7 +11,7 @@ fn verify(atoll: &Atoll, arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn what_was_changed_behind_atolls_back() {
+fn detects_changes_made_outside_atoll() {
     let (mut atoll, hongkong) = (Atoll::start(), PostgreSql::start());
     let mut client = connect(&atoll);
     let url = hongkong.url();
@@ -31,10 +31,10 @@ fn what_was_changed_behind_atolls_back() {
     assert_eq!(rows(&mut client, "VERIFY TABLE other").len(), 1);
     assert_eq!(verify(&atoll, &[]).status.code(), Some(0));
 
-    let mut there = connect(&hongkong);
+    let mut site_client = connect(&hongkong);
     let table =
-        rows(&mut there, "SELECT relname FROM pg_class WHERE relname ~ '^f[0-9]+$' AND relkind = 'r'").remove(0);
-    run(&mut there, &format!("UPDATE atoll.{table} SET n = 0 WHERE id = 7"));
+        rows(&mut site_client, "SELECT relname FROM pg_class WHERE relname ~ '^f[0-9]+$' AND relkind = 'r'").remove(0);
+    run(&mut site_client, &format!("UPDATE atoll.{table} SET n = 0 WHERE id = 7"));
     assert_eq!(
         rows(&mut client, "VERIFY TABLE c")[0],
         "c,c,hongkong,different,(id)=(7),1,n different in the replica on site \"home\""
@@ -48,24 +48,27 @@ fn what_was_changed_behind_atolls_back() {
     assert_eq!(verify(&atoll, &["other"]).status.code(), Some(0));
 
     run(&mut client, "CREATE ROLE guest");
-    assert_eq!(refused(&mut client, "SET ROLE guest; REBUILD FRAGMENT c AT hongkong").0, "42501");
-    assert_eq!(refused(&mut client, "SET ROLE guest; ACCEPT DATA LOSS FOR TABLE c").0, "42501");
-    assert_eq!(refused(&mut client, "REBUILD FRAGMENT other AT home").0, "55000");
-    assert_eq!(refused(&mut client, "REBUILD FRAGMENT c AT nowhere").0, "42704");
-    assert_eq!(refused(&mut client, "ACCEPT DATA LOSS FOR TABLE c").0, "55000");
-    run(&mut there, &format!("DELETE FROM atoll.{table} WHERE id = 8; INSERT INTO atoll.{table} VALUES (101, 0)"));
+    assert_eq!(expect_sql_error(&mut client, "SET ROLE guest; REBUILD FRAGMENT c AT hongkong").0, "42501");
+    assert_eq!(expect_sql_error(&mut client, "SET ROLE guest; ACCEPT DATA LOSS FOR TABLE c").0, "42501");
+    assert_eq!(expect_sql_error(&mut client, "REBUILD FRAGMENT other AT home").0, "55000");
+    assert_eq!(expect_sql_error(&mut client, "REBUILD FRAGMENT c AT nowhere").0, "42704");
+    assert_eq!(expect_sql_error(&mut client, "ACCEPT DATA LOSS FOR TABLE c").0, "55000");
+    run(
+        &mut site_client,
+        &format!("DELETE FROM atoll.{table} WHERE id = 8; INSERT INTO atoll.{table} VALUES (101, 0)"),
+    );
     run(&mut client, "REBUILD FRAGMENT c AT hongkong");
     assert_eq!(verify(&atoll, &["c"]).status.code(), Some(0));
-    assert_eq!(rows(&mut there, &format!("SELECT count(*), sum(n) FROM atoll.{table}")), ["100,5050"]);
+    assert_eq!(rows(&mut site_client, &format!("SELECT count(*), sum(n) FROM atoll.{table}")), ["100,5050"]);
 
     assert_eq!(verify(&atoll, &["none"]).status.code(), Some(3));
-    assert_eq!(refused(&mut client, "VERIFY TABLE none").0, "42P01");
-    assert_eq!(refused(&mut client, "VERIFY TABLE v").0, "42809");
-    assert_eq!(refused(&mut client, "VERIFY c").0, "42601");
+    assert_eq!(expect_sql_error(&mut client, "VERIFY TABLE none").0, "42P01");
+    assert_eq!(expect_sql_error(&mut client, "VERIFY TABLE v").0, "42809");
+    assert_eq!(expect_sql_error(&mut client, "VERIFY c").0, "42601");
     run(&mut client, "BEGIN");
-    assert_eq!(refused(&mut client, "VERIFY TABLE c").0, "25001");
+    assert_eq!(expect_sql_error(&mut client, "VERIFY TABLE c").0, "25001");
     run(&mut client, "ROLLBACK");
-    assert_eq!(refused(&mut client, "SELECT 1; VERIFY TABLE c").0, "25001");
+    assert_eq!(expect_sql_error(&mut client, "SELECT 1; VERIFY TABLE c").0, "25001");
 
     atoll.kill();
     assert_eq!(verify(&atoll, &[]).status.code(), Some(2));

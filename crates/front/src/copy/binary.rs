@@ -14,9 +14,9 @@ use std::borrow::Cow;
 /// The signature at the start of binary data.
 const SIGNATURE: &[u8; 11] = b"PGCOPY\n\xff\r\n\0";
 /// The size of the fixed header: the signature, the flags and the length of the header extension.
-const HEADER: usize = SIGNATURE.len() + 8;
+const HEADER_BYTES: usize = SIGNATURE.len() + 8;
 /// The flag bits that a reader must understand. None is supported; the only one ever defined meant that rows have OIDs.
-const CRITICAL: u32 = 0xffff_0000;
+const CRITICAL_FLAGS: u32 = 0xffff_0000;
 /// The trailer, which takes the place of a row's field count.
 const END: i16 = -1;
 
@@ -47,7 +47,7 @@ pub(crate) fn end(out: &mut Vec<u8>) {
     out.extend_from_slice(&END.to_be_bytes());
 }
 
-fn broken(message: impl Into<Cow<'static, str>>) -> Error {
+fn bad_format(message: impl Into<Cow<'static, str>>) -> Error {
     Error::new(ErrorKind::BadCopyFormat, message)
 }
 
@@ -66,17 +66,17 @@ fn row_length(data: &[u8], width: usize) -> Result<Option<usize>> {
         return Ok(Some(2));
     }
     if usize::try_from(fields) != Ok(width) {
-        return Err(broken(format!("row field count is {fields}, expected {width}")));
+        return Err(bad_format(format!("row field count is {fields}, expected {width}")));
     }
     for _ in 0..width {
         let Some(length) = take(&mut rest).map(i32::from_be_bytes) else { return Ok(None) };
         match usize::try_from(length) {
             Ok(length) => match rest.get(length..) {
-                Some(behind) => rest = behind,
+                Some(remaining) => rest = remaining,
                 None => return Ok(None),
             },
             Err(_) if length == -1 => {}
-            Err(_) => return Err(broken("invalid field size")),
+            Err(_) => return Err(bad_format("invalid field size")),
         }
     }
     Ok(Some(data.len() - rest.len()))
@@ -88,14 +88,14 @@ impl Decoder {
         let mut data = std::mem::take(&mut self.carry);
         data.extend_from_slice(std::mem::take(input));
         let mut at = 0;
-        let decoded = self.rows_of(&data, &mut at);
+        let decoded = self.decode_binary_rows(&data, &mut at);
         data.drain(..at);
         self.carry = data;
         match decoded {
-            Ok(true) => self.batch().map(Some),
+            Ok(true) => self.finish_batch().map(Some),
             Ok(false) if self.carry.len() > MAX_RECORD => {
                 let error = Error::new(ErrorKind::ProgramLimit, format!("COPY row is longer than {MAX_RECORD} bytes"));
-                Err(self.locate(error, None, None))
+                Err(self.add_context(error, None, None))
             }
             Ok(false) => Ok(None),
             Err(error) => Err(error),
@@ -103,33 +103,37 @@ impl Decoder {
     }
 
     /// Decodes complete rows starting at `at`. Returns true if a batch is full.
-    fn rows_of(&mut self, data: &[u8], at: &mut usize) -> Result<bool, CopyError> {
+    fn decode_binary_rows(&mut self, data: &[u8], at: &mut usize) -> Result<bool, CopyError> {
         if self.skip_header {
             let known = data.len().min(SIGNATURE.len());
             if data[..known] != SIGNATURE[..known] {
-                return Err(self.locate(broken("COPY file signature not recognized"), None, None));
+                return Err(self.add_context(bad_format("COPY file signature not recognized"), None, None));
             }
-            let Some(header) = data.get(SIGNATURE.len()..HEADER) else { return Ok(false) };
+            let Some(header) = data.get(SIGNATURE.len()..HEADER_BYTES) else { return Ok(false) };
             let mut rest = header;
             let (flags, extension) = (take(&mut rest).map(u32::from_be_bytes), take(&mut rest).map(i32::from_be_bytes));
-            if flags.is_none_or(|flags| flags & CRITICAL != 0) {
-                return Err(self.locate(broken("unrecognized critical flags in COPY file header"), None, None));
+            if flags.is_none_or(|flags| flags & CRITICAL_FLAGS != 0) {
+                return Err(self.add_context(
+                    bad_format("unrecognized critical flags in COPY file header"),
+                    None,
+                    None,
+                ));
             }
             let Some(extension) = extension.and_then(|length| usize::try_from(length).ok()) else {
-                return Err(self.locate(broken("invalid COPY file header (wrong length)"), None, None));
+                return Err(self.add_context(bad_format("invalid COPY file header (wrong length)"), None, None));
             };
-            if data.len() < HEADER + extension {
+            if data.len() < HEADER_BYTES + extension {
                 return Ok(false);
             }
-            *at = HEADER + extension;
+            *at = HEADER_BYTES + extension;
             self.skip_header = false;
         }
         while *at < data.len() {
             if self.ended {
-                return Err(self.locate(broken("received copy data after EOF marker"), None, None));
+                return Err(self.add_context(bad_format("received copy data after EOF marker"), None, None));
             }
             let rest = &data[*at..];
-            let length = row_length(rest, self.columns.len()).map_err(|e| self.locate(e, None, None))?;
+            let length = row_length(rest, self.columns.len()).map_err(|e| self.add_context(e, None, None))?;
             let Some(length) = length else { break };
             *at += length;
             if rest.starts_with(&END.to_be_bytes()) {
@@ -137,7 +141,7 @@ impl Decoder {
                 continue;
             }
             self.binary_fields(&rest[2..length])?;
-            if self.row_is_taken(length) {
+            if self.count_row(length) {
                 return Ok(true);
             }
         }
@@ -157,7 +161,7 @@ impl Decoder {
             let ty = &self.columns[column].ty;
             let value = params::decode(ty, Format::Binary, Some(field), &self.zone);
             let pushed = value.and_then(|value| self.builders[column].push_value(round_seconds(ty, value)?));
-            pushed.map_err(|e| self.locate(e, Some(column), None))?;
+            pushed.map_err(|e| self.add_context(e, Some(column), None))?;
         }
         Ok(())
     }
@@ -165,11 +169,11 @@ impl Decoder {
     /// The binary variant of [`Decoder::finish`].
     pub(super) fn finish_binary(&mut self) -> Result<Option<RecordBatch>, CopyError> {
         if self.skip_header {
-            return Err(self.locate(broken("COPY file signature not recognized"), None, None));
+            return Err(self.add_context(bad_format("COPY file signature not recognized"), None, None));
         }
         if !self.carry.is_empty() {
-            return Err(self.locate(broken("unexpected EOF in COPY data"), None, None));
+            return Err(self.add_context(bad_format("unexpected EOF in COPY data"), None, None));
         }
-        if self.rows == 0 { Ok(None) } else { self.batch().map(Some) }
+        if self.rows == 0 { Ok(None) } else { self.finish_batch().map(Some) }
     }
 }

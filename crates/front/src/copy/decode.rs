@@ -18,9 +18,9 @@ const BATCH_BYTES: usize = 16 << 20;
 /// Maximum length of a record, in bytes.
 pub(super) const MAX_RECORD: usize = 256 << 20;
 /// Bytes to scan for a line feed before treating carriage returns as line endings.
-const HEAD: usize = 64 << 10;
+const LINE_ENDING_SCAN_BYTES: usize = 64 << 10;
 /// Maximum number of input characters quoted in an error's context.
-const EXCERPT: usize = 100;
+const MAX_EXCERPT_CHARS: usize = 100;
 
 /// An error and its location in the data, such as `COPY users, line 7, column age: "x"`.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ pub struct Decoder {
     pub(super) rows: usize,
     bytes: usize,
     /// The line terminator detected so far.
-    ends: Ends,
+    line_ending: LineEnding,
     /// Whether lines end with CR LF. Determined from the first line.
     crlf: Option<bool>,
     pub(super) skip_header: bool,
@@ -58,9 +58,9 @@ pub struct Decoder {
 
 /// The line terminator: a line feed, unless the start of the data has carriage returns and no line feed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Ends {
+enum LineEnding {
     /// No line feed has been found yet. `cr` is true if a carriage return that could end a record has been found.
-    Open {
+    Undetermined {
         cr: bool,
     },
     Lf,
@@ -93,7 +93,7 @@ impl Decoder {
             line: 1,
             rows: 0,
             bytes: 0,
-            ends: Ends::Open { cr: false },
+            line_ending: LineEnding::Undetermined { cr: false },
             crlf: None,
             ended: false,
         })
@@ -114,15 +114,15 @@ impl Decoder {
             return self.decode_binary(input);
         }
         while !input.is_empty() && !self.ended {
-            if let Ends::Open { .. } = self.ends {
-                self.find_ends(input)?;
+            if let LineEnding::Undetermined { .. } = self.line_ending {
+                self.detect_line_ending(input)?;
                 continue;
             }
             let Some(end) = self.record_end(input) else {
                 if self.carry.len() + input.len() > MAX_RECORD {
                     let error =
                         Error::new(ErrorKind::ProgramLimit, format!("a record is longer than {MAX_RECORD} bytes"));
-                    return Err(self.locate(error, None, None));
+                    return Err(self.add_context(error, None, None));
                 }
                 self.carry.extend_from_slice(input);
                 *input = &[];
@@ -131,17 +131,17 @@ impl Decoder {
             let (head, tail) = input.split_at(end + 1);
             *input = tail;
             if self.carry.is_empty() {
-                self.record(&head[..end])?;
+                self.decode_record(&head[..end])?;
             } else {
                 let mut whole = std::mem::take(&mut self.carry);
                 whole.extend_from_slice(&head[..end]);
-                let done = self.record(&whole);
+                let done = self.decode_record(&whole);
                 whole.clear();
                 self.carry = whole;
                 done?;
             }
             if self.is_full() {
-                return self.batch().map(Some);
+                return self.finish_batch().map(Some);
             }
         }
         if self.ended {
@@ -156,7 +156,7 @@ impl Decoder {
     }
 
     /// Counts a row of `bytes` bytes. Returns true if the batch is now full.
-    pub(super) fn row_is_taken(&mut self, bytes: usize) -> bool {
+    pub(super) fn count_row(&mut self, bytes: usize) -> bool {
         self.line += 1;
         self.rows += 1;
         self.bytes += bytes;
@@ -171,53 +171,53 @@ impl Decoder {
         if self.options.format == CopyFormat::Binary {
             return self.finish_binary();
         }
-        if let Ends::Open { cr } = self.ends {
-            self.settle(cr)?;
+        if let LineEnding::Undetermined { cr } = self.line_ending {
+            self.resolve_line_ending(cr)?;
         }
         if !self.ended && !self.carry.is_empty() {
             if self.scan.quoted {
                 let error = Error::new(ErrorKind::BadCopyFormat, "unterminated CSV quoted field");
-                return Err(self.locate(error, None, None));
+                return Err(self.add_context(error, None, None));
             }
             let last = std::mem::take(&mut self.carry);
-            self.record(&last)?;
+            self.decode_record(&last)?;
         }
         self.ended = true;
-        if self.rows == 0 { Ok(None) } else { self.batch().map(Some) }
+        if self.rows == 0 { Ok(None) } else { self.finish_batch().map(Some) }
     }
 
     /// Buffers input until the line terminator is determined. The result does not depend on how the input is chunked.
-    fn find_ends(&mut self, input: &mut &[u8]) -> Result<(), CopyError> {
-        let Ends::Open { cr } = self.ends else {
+    fn detect_line_ending(&mut self, input: &mut &[u8]) -> Result<(), CopyError> {
+        let LineEnding::Undetermined { cr } = self.line_ending else {
             return Ok(());
         };
-        let (head, tail) = input.split_at(input.len().min(HEAD - self.carry.len()));
+        let (head, tail) = input.split_at(input.len().min(LINE_ENDING_SCAN_BYTES - self.carry.len()));
         let before = self.scan;
         if self.record_end(head).is_some() {
             // Restore the scan state, because the caller scans this input again.
             self.scan = before;
-            self.ends = Ends::Lf;
+            self.line_ending = LineEnding::Lf;
             return Ok(());
         }
-        let cr = cr || self.end_by(b'\r', before, head).0.is_some();
+        let cr = cr || self.find_terminator(b'\r', before, head).0.is_some();
         self.carry.extend_from_slice(head);
         *input = tail;
-        self.ends = Ends::Open { cr };
-        if self.carry.len() == HEAD { self.settle(cr) } else { Ok(()) }
+        self.line_ending = LineEnding::Undetermined { cr };
+        if self.carry.len() == LINE_ENDING_SCAN_BYTES { self.resolve_line_ending(cr) } else { Ok(()) }
     }
 
     /// Chooses the line terminator when no line feed was found. If `cr` is true, also decodes the complete buffered
     /// records.
-    fn settle(&mut self, cr: bool) -> Result<(), CopyError> {
-        self.ends = if cr { Ends::Cr } else { Ends::Lf };
+    fn resolve_line_ending(&mut self, cr: bool) -> Result<(), CopyError> {
+        self.line_ending = if cr { LineEnding::Cr } else { LineEnding::Lf };
         if !cr {
             return Ok(());
         }
         self.scan = CsvScan::default();
-        let held = std::mem::take(&mut self.carry);
-        let mut rest = held.as_slice();
+        let buffered = std::mem::take(&mut self.carry);
+        let mut rest = buffered.as_slice();
         while let Some(end) = self.record_end(rest).filter(|_| !self.ended) {
-            self.record(&rest[..end])?;
+            self.decode_record(&rest[..end])?;
             rest = &rest[end + 1..];
         }
         self.carry = rest.to_vec();
@@ -226,14 +226,14 @@ impl Decoder {
 
     /// Returns the offset in `input` of the newline that ends the current record, and updates the scan state.
     fn record_end(&mut self, input: &[u8]) -> Option<usize> {
-        let newline = if self.ends == Ends::Cr { b'\r' } else { b'\n' };
-        let (end, scan) = self.end_by(newline, self.scan, input);
+        let newline = if self.line_ending == LineEnding::Cr { b'\r' } else { b'\n' };
+        let (end, scan) = self.find_terminator(newline, self.scan, input);
         self.scan = scan;
         end
     }
 
     /// Returns the offset of the first `newline` byte that is neither quoted nor escaped, and the resulting scan state.
-    fn end_by(&self, newline: u8, mut state: CsvScan, input: &[u8]) -> (Option<usize>, CsvScan) {
+    fn find_terminator(&self, newline: u8, mut state: CsvScan, input: &[u8]) -> (Option<usize>, CsvScan) {
         match self.options.format {
             CopyFormat::Text => {
                 for at in memchr::memchr_iter(newline, input) {
@@ -278,18 +278,18 @@ impl Decoder {
     }
 
     /// Decodes one complete record, given without its newline.
-    fn record(&mut self, record: &[u8]) -> Result<(), CopyError> {
+    fn decode_record(&mut self, record: &[u8]) -> Result<(), CopyError> {
         let crlf = *self.crlf.get_or_insert(record.last() == Some(&b'\r'));
         let body = match record {
             [rest @ .., b'\r'] if crlf => rest,
             all => all,
         };
-        let newline = if self.ends == Ends::Cr { b'\r' } else { b'\n' };
+        let newline = if self.line_ending == LineEnding::Cr { b'\r' } else { b'\n' };
         let newlines = 1 + memchr::memchr_iter(newline, body).count() as u64;
         if self.line == 1 && is_utf16(body) {
             let error = Error::new(ErrorKind::InvalidEncoding, "COPY data must be encoded in UTF-8, not UTF-16");
             let hint = "Save the file as UTF-8, or convert it with iconv -f UTF-16 -t UTF-8.";
-            return Err(self.locate(error.hint(hint), None, None));
+            return Err(self.add_context(error.hint(hint), None, None));
         }
         if std::mem::take(&mut self.skip_header) {
             self.line += newlines;
@@ -299,11 +299,11 @@ impl Decoder {
             self.ended = true;
             return Ok(());
         }
-        self.check_ends(body)?;
-        let text = utf8(body).map_err(|e| self.locate(e, None, None))?;
+        self.check_line_ending(body)?;
+        let text = utf8(body).map_err(|e| self.add_context(e, None, None))?;
         if body.contains(&0) {
             let error = Error::new(ErrorKind::InvalidEncoding, "invalid byte sequence for encoding \"UTF8\": 0x00");
-            return Err(self.locate(error, None, None));
+            return Err(self.add_context(error, None, None));
         }
         match self.options.format {
             CopyFormat::Text => self.text_fields(text)?,
@@ -317,13 +317,15 @@ impl Decoder {
     }
 
     /// Rejects a line ending that differs from the first line's, because it would become part of a value.
-    fn check_ends(&self, body: &[u8]) -> Result<(), CopyError> {
+    fn check_line_ending(&self, body: &[u8]) -> Result<(), CopyError> {
         let csv = self.options.format == CopyFormat::Csv;
-        let (name, escape) = match (self.ends, body) {
-            (Ends::Cr, _) if self.end_by(b'\n', CsvScan::default(), body).0.is_some() => ("newline", "\\n"),
+        let (name, escape) = match (self.line_ending, body) {
+            (LineEnding::Cr, _) if self.find_terminator(b'\n', CsvScan::default(), body).0.is_some() => {
+                ("newline", "\\n")
+            }
             // No quote is open at the end of a CSV record. In text format, an odd number of backslashes escapes the
             // carriage return.
-            (Ends::Lf, [rest @ .., b'\r'])
+            (LineEnding::Lf, [rest @ .., b'\r'])
                 if csv || rest.iter().rev().take_while(|b| **b == b'\\').count().is_multiple_of(2) =>
             {
                 ("carriage return", "\\r")
@@ -336,7 +338,7 @@ impl Decoder {
             ("literal", format!("Use \"{escape}\" to represent {name}."))
         };
         let error = Error::new(ErrorKind::BadCopyFormat, format!("{found} {name} found in data")).hint(hint);
-        Err(self.locate(error, None, None))
+        Err(self.add_context(error, None, None))
     }
 
     fn text_fields(&mut self, line: &str) -> Result<(), CopyError> {
@@ -369,14 +371,14 @@ impl Decoder {
             let value = if field == self.options.null {
                 None
             } else if escaped {
-                Some(unescape(field).map_err(|e| self.locate(e, None, Some(line)))?)
+                Some(unescape(field).map_err(|e| self.add_context(e, None, Some(line)))?)
             } else {
                 Some(Cow::Borrowed(field))
             };
             self.push(column, value.as_deref(), line)?;
             column += 1;
         }
-        self.row_is_complete(column, line)
+        self.check_row_complete(column, line)
     }
 
     fn csv_fields(&mut self, line: &str) -> Result<(), CopyError> {
@@ -414,10 +416,10 @@ impl Decoder {
                 };
                 if quoted {
                     let error = Error::new(ErrorKind::BadCopyFormat, "unterminated CSV quoted field");
-                    return Err(self.locate(error, None, Some(line)));
+                    return Err(self.add_context(error, None, Some(line)));
                 }
                 // The field is still valid UTF-8, because only ASCII bytes were removed.
-                let field = utf8(&field).map_err(|e| self.locate(e, None, Some(line)))?;
+                let field = utf8(&field).map_err(|e| self.add_context(e, None, Some(line)))?;
                 let value = (any_quotes || field != self.options.null).then_some(field);
                 self.push(column, value, line)?;
                 next = end;
@@ -425,7 +427,7 @@ impl Decoder {
             column += 1;
             match next {
                 Some(at) => from = at + 1,
-                None => return self.row_is_complete(column, line),
+                None => return self.check_row_complete(column, line),
             }
         }
     }
@@ -434,11 +436,13 @@ impl Decoder {
     fn push(&mut self, column: usize, value: Option<&str>, line: &str) -> Result<(), CopyError> {
         let Some(builder) = self.builders.get_mut(column) else {
             let error = Error::new(ErrorKind::BadCopyFormat, "extra data after last expected column");
-            return Err(self.locate(error, None, Some(line)));
+            return Err(self.add_context(error, None, Some(line)));
         };
         match value {
             None => self.push_null(column, Some(line)),
-            Some(text) => builder.push_text(text, &self.zone).map_err(|e| self.locate(e, Some(column), Some(text))),
+            Some(text) => {
+                builder.push_text(text, &self.zone).map_err(|e| self.add_context(e, Some(column), Some(text)))
+            }
         }
     }
 
@@ -449,18 +453,18 @@ impl Decoder {
             let message =
                 format!("null value in column \"{name}\" of relation \"{}\" violates not-null constraint", self.table);
             let error = Error::new(ErrorKind::NotNullViolation, message).table(self.table.clone());
-            return Err(self.locate(error, None, line));
+            return Err(self.add_context(error, None, line));
         }
         self.builders[column].push_null();
         Ok(())
     }
 
-    fn row_is_complete(&self, columns: usize, line: &str) -> Result<(), CopyError> {
+    fn check_row_complete(&self, columns: usize, line: &str) -> Result<(), CopyError> {
         match self.columns.get(columns) {
             None => Ok(()),
             Some(missing) => {
                 let message = format!("missing data for column \"{}\"", missing.name);
-                Err(self.locate(Error::new(ErrorKind::BadCopyFormat, message), None, Some(line)))
+                Err(self.add_context(Error::new(ErrorKind::BadCopyFormat, message), None, Some(line)))
             }
         }
     }
@@ -470,7 +474,7 @@ impl Decoder {
         format!("COPY {}, line {}", self.table, self.line)
     }
 
-    pub(super) fn locate(&self, mut error: Error, column: Option<usize>, text: Option<&str>) -> CopyError {
+    pub(super) fn add_context(&self, mut error: Error, column: Option<usize>, text: Option<&str>) -> CopyError {
         if self.line == 1 && text.is_some_and(|t| t.starts_with('\u{feff}')) {
             error = error.hint("The data begins with a byte order mark. Save the file without it.");
         }
@@ -479,7 +483,7 @@ impl Decoder {
             context.push_str(&format!(", column {}", column.name));
         }
         if let Some(text) = text {
-            let cut = text.char_indices().nth(EXCERPT).map(|(end, _)| end);
+            let cut = text.char_indices().nth(MAX_EXCERPT_CHARS).map(|(end, _)| end);
             context.push_str(&format!(
                 ": \"{}{}\"",
                 &text[..cut.unwrap_or(text.len())],
@@ -490,7 +494,7 @@ impl Decoder {
     }
 
     /// Finishes the current batch and returns it.
-    pub(super) fn batch(&mut self) -> Result<RecordBatch, CopyError> {
+    pub(super) fn finish_batch(&mut self) -> Result<RecordBatch, CopyError> {
         let rows = std::mem::take(&mut self.rows);
         self.bytes = 0;
         let arrays: Vec<ArrayRef> = self.builders.iter_mut().map(Builder::finish).collect();
@@ -504,7 +508,7 @@ impl Decoder {
                 RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options)
             })
             .map_err(|e| {
-                self.locate(Error::internal(format!("could not build a record batch for COPY: {e}")), None, None)
+                self.add_context(Error::internal(format!("could not build a record batch for COPY: {e}")), None, None)
             })
     }
 }
@@ -533,8 +537,8 @@ fn unescape(field: &str) -> Result<Cow<'static, str>> {
             break;
         };
         at += 1;
-        let digits = |radix: u32, from: usize, most: usize| {
-            bytes[from..].iter().take(most).take_while(|d| (**d as char).is_digit(radix)).count()
+        let digits = |radix: u32, from: usize, max_digits: usize| {
+            bytes[from..].iter().take(max_digits).take_while(|d| (**d as char).is_digit(radix)).count()
         };
         out.push(match c {
             b'b' => 8,

@@ -15,7 +15,7 @@ pub(crate) fn begin(options: &CopyOptions, columns: &[ResultColumn], out: &mut V
         return;
     }
     let cells = columns.iter().map(|c| Cell::Text(&c.name));
-    fields(options, cells.map(|cell| (&SqlType::Text, cell)), &Zone::UTC, out);
+    write_fields(options, cells.map(|cell| (&SqlType::Text, cell)), &Zone::UTC, out);
 }
 
 /// Writes the binary trailer. The other formats have none.
@@ -39,11 +39,11 @@ pub(crate) fn row<'a>(
     if options.format == CopyFormat::Binary {
         return binary::row(columns, cells, out);
     }
-    fields(options, columns.iter().map(|c| &c.ty).zip(cells), zone, out);
+    write_fields(options, columns.iter().map(|c| &c.ty).zip(cells), zone, out);
     Ok(())
 }
 
-fn fields<'a>(
+fn write_fields<'a>(
     options: &CopyOptions,
     cells: impl Iterator<Item = (&'a SqlType, Cell<'a>)>,
     zone: &Zone,

@@ -53,7 +53,7 @@ fn decode(
 }
 
 /// Encodes `batches` as COPY data.
-fn lines(options: &CopyOptions, types: &[SqlType], batches: &[RecordBatch]) -> Vec<u8> {
+fn encode_batches(options: &CopyOptions, types: &[SqlType], batches: &[RecordBatch]) -> Vec<u8> {
     let (columns, _) = columns(types);
     let mut out = Vec::new();
     encode::begin(options, &columns, &mut out);
@@ -82,7 +82,7 @@ fn formats() -> impl Strategy<Value = CopyOptions> {
 proptest! {
     /// Encoded rows decode to the same values for any chunking.
     #[test]
-    fn reads_back(
+    fn encoded_rows_round_trip(
         options in formats(),
         rows in prop::collection::vec((any::<Option<i32>>(), prop::option::of("[a-c,|;\"\\\\\n\r\t.N ]{0,8}"), any::<bool>()), 0..12),
         cuts in prop::collection::vec(1usize..9, 1..6),
@@ -104,13 +104,13 @@ proptest! {
         prop_assert!(batches.is_ok(), "{:?}: {:?}", batches, String::from_utf8_lossy(&data));
         let batches = batches.unwrap_or_default();
         prop_assert_eq!(batches.iter().map(RecordBatch::num_rows).sum::<usize>(), rows.len());
-        let again = lines(&options, &types, &batches);
+        let again = encode_batches(&options, &types, &batches);
         prop_assert_eq!(String::from_utf8_lossy(&again), String::from_utf8_lossy(&data));
     }
 
     /// Arbitrary data produces the same rows or the same error for any chunking.
     #[test]
-    fn does_not_depend_on_chunks(
+    fn decoding_is_independent_of_chunking(
         options in formats(),
         data in prop::collection::vec(prop_oneof![prop::sample::select(&b"12,|\"\\\n\r\t.Nx"[..]), any::<u8>()], 0..80),
         cuts in prop::collection::vec(1usize..5, 1..6),
@@ -123,14 +123,14 @@ proptest! {
         let whole = decode(&options, &types, &data, &[usize::MAX]);
         let cut = decode(&options, &types, &data, &cuts);
         prop_assert_eq!(
-            whole.map(|b| lines(&options, &types, &b)),
-            cut.map(|b| lines(&options, &types, &b))
+            whole.map(|b| encode_batches(&options, &types, &b)),
+            cut.map(|b| encode_batches(&options, &types, &b))
         );
     }
 }
 
 #[test]
-fn every_type_of_column() {
+fn parses_and_validates_each_column_type() {
     for (ty, good, bad, kind) in [
         (SqlType::Bool, "t", "maybe", ErrorKind::InvalidText),
         (SqlType::Int2, "-5", "99999", ErrorKind::NumericOutOfRange),
@@ -154,16 +154,16 @@ fn every_type_of_column() {
         let data = format!("1\t{good}\n2\t\\N\n");
         let types = [SqlType::Int8, ty];
         let batches = decode(&text, &types, data.as_bytes(), &[3]).expect("valid data");
-        assert_eq!(String::from_utf8_lossy(&lines(&text, &types, &batches)), data);
+        assert_eq!(String::from_utf8_lossy(&encode_batches(&text, &types, &batches)), data);
         let error = decode(&text, &types, format!("1\t{bad}\n").as_bytes(), &[100]).expect_err("invalid data");
         assert_eq!(error, (kind, format!("COPY t, line 1, column c1: \"{bad}\"")));
     }
 }
 
 #[test]
-fn times_are_rounded_to_the_digits_of_the_column() {
+fn rounds_times_to_column_precision() {
     let text = options(CopyFormat::Text);
-    for (ty, given, kept) in [
+    for (ty, input, kept) in [
         (SqlType::Time(Some(2)), "23:59:59.996", "24:00:00"),
         (SqlType::Timestamp(Some(0)), "1999-12-31 23:59:59.5", "1999-12-31 23:59:59"),
         (SqlType::Timestamp(None), "1999-12-31 23:59:59.5", "1999-12-31 23:59:59.5"),
@@ -175,13 +175,13 @@ fn times_are_rounded_to_the_digits_of_the_column() {
         ),
     ] {
         let types = [ty];
-        let batches = decode(&text, &types, format!("{given}\n").as_bytes(), &[100]).expect("valid data");
-        assert_eq!(String::from_utf8_lossy(&lines(&text, &types, &batches)), format!("{kept}\n"));
+        let batches = decode(&text, &types, format!("{input}\n").as_bytes(), &[100]).expect("valid data");
+        assert_eq!(String::from_utf8_lossy(&encode_batches(&text, &types, &batches)), format!("{kept}\n"));
     }
 }
 
 #[test]
-fn ends_headers_and_line_numbers() {
+fn handles_end_marker_header_and_line_numbers() {
     let types = [SqlType::Int4, SqlType::Text];
     let csv = CopyOptions { header: true, ..options(CopyFormat::Csv) };
     let rows = |options: &CopyOptions, data: &str| {
@@ -201,16 +201,17 @@ fn ends_headers_and_line_numbers() {
     assert_eq!(one(b"\xff\n").err(), Some(ErrorKind::InvalidEncoding));
     assert_eq!(one(b"a\0b\n").err(), Some(ErrorKind::InvalidEncoding));
     assert_eq!(one(b"a\\000b\n").err(), Some(ErrorKind::InvalidEncoding));
-    assert!(
-        one(b"\\x41\\102\\q\\\\\n")
-            .is_ok_and(|b| lines(&options(CopyFormat::Text), &[SqlType::Text], &b) == b"ABq\\\\\n")
-    );
+    assert!(one(b"\\x41\\102\\q\\\\\n").is_ok_and(|b| encode_batches(
+        &options(CopyFormat::Text),
+        &[SqlType::Text],
+        &b
+    ) == b"ABq\\\\\n"));
 }
 
 /// Classic Mac OS ends lines with a carriage return alone. Detection must also work with quoted line feeds and with
 /// long files.
 #[test]
-fn carriage_returns_end_lines_where_line_feeds_do_not() {
+fn accepts_cr_and_crlf_line_endings() {
     let types = [SqlType::Int4, SqlType::Text];
     let csv = CopyOptions { header: true, ..options(CopyFormat::Csv) };
     for times in [1, 2, 10_000] {
@@ -219,7 +220,7 @@ fn carriage_returns_end_lines_where_line_feeds_do_not() {
             let data = format!("{header}{}", line.repeat(times));
             let read = |data: &str, cut: usize| {
                 let batches = decode(options, &types, data.as_bytes(), &[cut]).map_err(|e| format!("{e:?}"))?;
-                Ok::<_, String>(lines(options, &types, &batches))
+                Ok::<_, String>(encode_batches(options, &types, &batches))
             };
             let clean = read(&data.replace('|', "\n"), usize::MAX).expect("valid data");
             assert!(clean.iter().filter(|b| **b == b'\n').count() >= 2 * times);
@@ -241,7 +242,7 @@ fn carriage_returns_end_lines_where_line_feeds_do_not() {
 /// PostgreSQL also rejects mixed line endings. Accepting them would append a carriage return to a value or merge two
 /// rows.
 #[test]
-fn a_line_that_ends_otherwise_than_the_first_is_refused() {
+fn rejects_mixed_line_endings() {
     let types = [SqlType::Text];
     let read = |format, data: &str| {
         let batches = decode(&options(format), &types, data.as_bytes(), &[usize::MAX]).map_err(|e| e.0)?;
@@ -258,7 +259,7 @@ fn a_line_that_ends_otherwise_than_the_first_is_refused() {
 }
 
 #[test]
-fn another_encoding_is_named() {
+fn reports_utf16_and_byte_order_mark() {
     let types = [SqlType::Int4, SqlType::Text];
     let csv = CopyOptions { header: true, ..options(CopyFormat::Csv) };
     for order in [u16::to_le_bytes, u16::to_be_bytes] {
@@ -275,7 +276,7 @@ fn another_encoding_is_named() {
     // PostgreSQL treats a byte order mark as data: a text column stores it, and a numeric column rejects it.
     let text = options(CopyFormat::Text);
     let kept = decode(&text, &[SqlType::Text], "\u{feff}x\n".as_bytes(), &[100]).expect("text");
-    assert_eq!(lines(&text, &[SqlType::Text], &kept), "\u{feff}x\n".as_bytes());
+    assert_eq!(encode_batches(&text, &[SqlType::Text], &kept), "\u{feff}x\n".as_bytes());
     let (columns, schema) = columns(&types);
     let mut decoder = Decoder::new(text, "t".into(), columns, schema).expect("column types are supported");
     let error = decoder.decode(&mut "\u{feff}1\tx\n".as_bytes()).expect_err("invalid integer").error;
@@ -283,7 +284,7 @@ fn another_encoding_is_named() {
 }
 
 #[test]
-fn a_null_where_none_may_be_is_refused() {
+fn rejects_null_in_not_null_column() {
     let (columns, _) = columns(&[SqlType::Int4]);
     let schema = Arc::new(Schema::new(vec![SqlType::Int4.field("c0", false)]));
     let mut decoder =
@@ -294,7 +295,7 @@ fn a_null_where_none_may_be_is_refused() {
 
 /// Uses output of PostgreSQL 15's `COPY … TO STDOUT (FORMAT binary)`, and corrupted variants of it.
 #[test]
-fn binary_rows() {
+fn decodes_binary_rows_and_rejects_corrupt_data() {
     const HEAD: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
     let binary = options(CopyFormat::Binary);
     let types = [SqlType::Int4, SqlType::Varchar(Some(2))];
@@ -303,7 +304,7 @@ fn binary_rows() {
     let nulls = b"\0\x02\xff\xff\xff\xff\xff\xff\xff\xff";
     let whole = [&row[..], nulls, b"\xff\xff"].concat();
     let batches = with(&whole).expect("valid data");
-    assert_eq!(lines(&binary, &types, &batches), [HEAD, &whole].concat());
+    assert_eq!(encode_batches(&binary, &types, &batches), [HEAD, &whole].concat());
     // As in PostgreSQL, the trailer is optional.
     assert_eq!(with(row).map(|b| b.len()), Ok(1));
     for (rows, kind, context) in [

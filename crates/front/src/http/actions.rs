@@ -4,8 +4,8 @@
 //! that identifies it in the next request.
 
 use super::built_in::{Caller, Parameters, missing, not_allowed, quoted};
-use super::query::Terms;
-use super::{ErrorAnswer, Failure, body, once};
+use super::query::ExecutionOptions;
+use super::{ErrorAnswer, HttpError, body, idempotency};
 use atoll_model::FragmentBounds::{self, Hash, Range};
 use atoll_model::{Catalog, Error, ErrorKind, Fragment, Result, Table, compare_bounds, text};
 use axum::Json;
@@ -18,10 +18,10 @@ use utoipa::ToSchema;
 
 /// A function that builds an SQL statement from the request parameters.
 #[derive(Clone, Copy)]
-pub(super) struct Action(for<'a> fn(&'a Caller<'a>, &mut Parameters) -> Result<Order<'a>, Failure>);
+pub(super) struct Action(for<'a> fn(&'a Caller<'a>, &mut Parameters) -> Result<ActionStatement<'a>, HttpError>);
 
 impl Action {
-    pub(super) fn named(name: &str) -> Option<Action> {
+    pub(super) fn from_name(name: &str) -> Option<Action> {
         Some(Action(match name {
             "check_hot_partitions" => check_hot_partitions,
             "reset_metrics" => reset_metrics,
@@ -35,7 +35,7 @@ impl Action {
 }
 
 /// The SQL statement for an action, and its target table if it has one.
-struct Order<'a> {
+struct ActionStatement<'a> {
     sql: String,
     table: Option<&'a Table>,
 }
@@ -67,19 +67,20 @@ struct Numbered {
 }
 
 /// Handles an action request.
-pub(super) async fn call(caller: &Caller<'_>, action: Action, request: Request) -> Result<Response, Failure> {
+pub(super) async fn call(caller: &Caller<'_>, action: Action, request: Request) -> Result<Response, HttpError> {
     if request.method() != Method::POST {
         return Ok(not_allowed(request.method(), request.uri(), "POST"));
     }
-    let mut parameters = Parameters::of(request.uri())?;
-    once::reject(request.headers())?;
-    body::none(request).await?;
-    let Order { sql, table } = action.0(caller, &mut parameters)?;
-    parameters.end()?;
-    let answer = caller.ask(sql.clone(), vec![], Terms::default()).await?;
+    let mut parameters = Parameters::from_uri(request.uri())?;
+    idempotency::reject(request.headers())?;
+    body::expect_empty(request).await?;
+    let ActionStatement { sql, table } = action.0(caller, &mut parameters)?;
+    parameters.reject_remaining()?;
+    let result = caller.execute(sql.clone(), vec![], ExecutionOptions::default()).await?;
     let catalog = caller.database.catalog();
-    let fragments = table.and_then(|table| catalog.tables.get(&table.id)).map(|table| numbered(&catalog, table));
-    Ok(Json(Done { success: true, statement: sql, data: answer.data, fragments }).into_response())
+    let fragments =
+        table.and_then(|table| catalog.tables.get(&table.id)).map(|table| number_fragments(&catalog, table));
+    Ok(Json(Done { success: true, statement: sql, data: result.data, fragments }).into_response())
 }
 
 /// Splits the fragments that receive most of their table's load. Runs `SPLIT HOT FRAGMENTS`.
@@ -90,10 +91,13 @@ pub(super) async fn call(caller: &Caller<'_>, action: Action, request: Request) 
     responses((status = 200, description = "Success; `data` lists the actions taken", body = Done), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
-fn check_hot_partitions<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<Order<'a>, Failure> {
+fn check_hot_partitions<'a>(
+    caller: &'a Caller<'a>,
+    parameters: &mut Parameters,
+) -> Result<ActionStatement<'a>, HttpError> {
     let table = parameters.optional::<String>("table")?.map(|name| caller.table(Some(&name))).transpose()?;
     let of = table.map(|table| format!(" OF {}", quoted(&table.name))).unwrap_or_default();
-    Ok(Order { sql: format!("SPLIT HOT FRAGMENTS{of}"), table })
+    Ok(ActionStatement { sql: format!("SPLIT HOT FRAGMENTS{of}"), table })
 }
 
 /// Resets the operation and hot key counters. Runs `RESET FRAGMENT STATISTICS`.
@@ -103,8 +107,8 @@ fn check_hot_partitions<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters)
     responses((status = 200, description = "The action succeeded", body = Done), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
-fn reset_metrics<'a>(_: &'a Caller<'a>, _: &mut Parameters) -> Result<Order<'a>, Failure> {
-    Ok(Order { sql: "RESET FRAGMENT STATISTICS".to_owned(), table: None })
+fn reset_metrics<'a>(_: &'a Caller<'a>, _: &mut Parameters) -> Result<ActionStatement<'a>, HttpError> {
+    Ok(ActionStatement { sql: "RESET FRAGMENT STATISTICS".to_owned(), table: None })
 }
 
 /// Spreads the rows of one partition key over several fragments. Runs `ALTER TABLE … SALT KEY`.
@@ -119,11 +123,11 @@ fn reset_metrics<'a>(_: &'a Caller<'a>, _: &mut Parameters) -> Result<Order<'a>,
     responses((status = 200, description = "The action succeeded", body = Done), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
-fn mark_hot_key<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<Order<'a>, Failure> {
+fn mark_hot_key<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<ActionStatement<'a>, HttpError> {
     let table = table(caller, parameters)?;
     let key = tuple(parameters.all("key"))?.ok_or_else(|| missing("key"))?;
     let buckets: u32 = parameters.required("buckets")?;
-    Ok(Order {
+    Ok(ActionStatement {
         sql: format!("ALTER TABLE {} SALT KEY {key} INTO {buckets} BUCKETS", quoted(&table.name)),
         table: Some(table),
     })
@@ -141,11 +145,11 @@ fn mark_hot_key<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Resu
     responses((status = 200, description = "The action succeeded", body = Done), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
-fn split_partition<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<Order<'a>, Failure> {
+fn split_partition<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<ActionStatement<'a>, HttpError> {
     let table = table(caller, parameters)?;
     let fragment = fragment(table, parameters.required("pid")?)?;
     let at = tuple(parameters.all("split_key"))?.map(|key| format!(" AT {key}")).unwrap_or_default();
-    Ok(Order { sql: format!("SPLIT FRAGMENT {fragment} OF {}{at}", quoted(&table.name)), table: Some(table) })
+    Ok(ActionStatement { sql: format!("SPLIT FRAGMENT {fragment} OF {}{at}", quoted(&table.name)), table: Some(table) })
 }
 
 /// Merges two fragments into one. Runs `MERGE FRAGMENTS`.
@@ -160,10 +164,13 @@ fn split_partition<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> R
     responses((status = 200, description = "The action succeeded", body = Done), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
-fn merge_partitions<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<Order<'a>, Failure> {
+fn merge_partitions<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<ActionStatement<'a>, HttpError> {
     let table = table(caller, parameters)?;
     let (one, other) = (fragment(table, parameters.required("pid1")?)?, fragment(table, parameters.required("pid2")?)?);
-    Ok(Order { sql: format!("MERGE FRAGMENTS {one}, {other} OF {}", quoted(&table.name)), table: Some(table) })
+    Ok(ActionStatement {
+        sql: format!("MERGE FRAGMENTS {one}, {other} OF {}", quoted(&table.name)),
+        table: Some(table),
+    })
 }
 
 /// Moves fragments to balance them across the nodes. Runs `REBALANCE`.
@@ -174,25 +181,28 @@ fn merge_partitions<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> 
     responses((status = 200, description = "The action succeeded", body = Done), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
-fn rebalance<'a>(_: &'a Caller<'a>, parameters: &mut Parameters) -> Result<Order<'a>, Failure> {
+fn rebalance<'a>(_: &'a Caller<'a>, parameters: &mut Parameters) -> Result<ActionStatement<'a>, HttpError> {
     let waits = parameters.optional("wait")?.unwrap_or(true);
-    Ok(Order { sql: if waits { "REBALANCE" } else { "REBALANCE WITH (wait = false)" }.to_owned(), table: None })
+    Ok(ActionStatement {
+        sql: if waits { "REBALANCE" } else { "REBALANCE WITH (wait = false)" }.to_owned(),
+        table: None,
+    })
 }
 
-fn table<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<&'a Table, Failure> {
+fn table<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<&'a Table, HttpError> {
     caller.table(parameters.optional::<String>("table")?.as_deref())
 }
 
 /// Looks up a fragment by position or name, and returns its quoted SQL name.
-fn fragment(table: &Table, pid: String) -> Result<String, Failure> {
-    let fragments = in_order(table);
+fn fragment(table: &Table, pid: String) -> Result<String, HttpError> {
+    let fragments = sorted_fragments(table);
     let found = match pid.parse::<usize>() {
         Ok(at) => fragments.get(at),
         Err(_) => fragments.iter().find(|fragment| fragment.name == pid),
     };
     found.map(|fragment| quoted(&fragment.name)).ok_or_else(|| {
         let error = Error::new(ErrorKind::UndefinedObject, format!("table \"{}\" has no fragment {pid}", table.name));
-        Failure::with_status(
+        HttpError::with_status(
             StatusCode::NOT_FOUND,
             error.hint(format!("The table's fragment count is {}. Fragments are numbered from 0.", fragments.len())),
         )
@@ -206,19 +216,19 @@ fn tuple(values: Vec<String>) -> Result<Option<String>> {
     Ok((!literals.is_empty()).then(|| format!("({})", literals.join(", "))))
 }
 
-fn numbered(catalog: &Catalog, table: &Table) -> Vec<Numbered> {
+fn number_fragments(catalog: &Catalog, table: &Table) -> Vec<Numbered> {
     let one = |(pid, fragment): (usize, &Fragment)| {
         let sites = fragment.replicas.iter().map(|site| catalog.site_name(*site)).collect();
         Numbered { pid, name: fragment.name.clone(), sites }
     };
-    in_order(table).into_iter().enumerate().map(one).collect()
+    sorted_fragments(table).into_iter().enumerate().map(one).collect()
 }
 
 /// Sorts a table's fragments so that the two halves of a split fragment take its position. List, default and bucket
 /// fragments come last, in creation order.
-fn in_order(table: &Table) -> Vec<&Fragment> {
+fn sorted_fragments(table: &Table) -> Vec<&Fragment> {
     // Each split partitions rows by one more bit of the hash, starting with the least significant.
-    let place = |modulus: u32, remainder: u32| {
+    let sort_key = |modulus: u32, remainder: u32| {
         let odd = modulus >> modulus.trailing_zeros();
         (remainder % odd, (remainder / odd).reverse_bits())
     };
@@ -226,7 +236,9 @@ fn in_order(table: &Table) -> Vec<&Fragment> {
     let mut fragments: Vec<&Fragment> = table.fragments.iter().collect();
     fragments.sort_by(|a, b| match (&a.bounds, &b.bounds) {
         (Range { from: a, .. }, Range { from: b, .. }) => compare_bounds(a, b),
-        (Hash { modulus: m, remainder: r }, Hash { modulus: n, remainder: s }) => place(*m, *r).cmp(&place(*n, *s)),
+        (Hash { modulus: m, remainder: r }, Hash { modulus: n, remainder: s }) => {
+            sort_key(*m, *r).cmp(&sort_key(*n, *s))
+        }
         (a, b) => is_last(a).cmp(&is_last(b)),
     });
     fragments

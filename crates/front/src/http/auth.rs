@@ -18,18 +18,18 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// Maximum number of cached password logins.
-const CACHE: usize = 1024;
+const MAX_CACHED_LOGINS: usize = 1024;
 /// Maximum number of concurrent password checks. Each takes milliseconds of CPU time.
-const CHECKS: usize = 2;
+const MAX_CONCURRENT_CHECKS: usize = 2;
 
 /// An authenticated user.
 pub(super) struct Login {
     pub(super) user: String,
-    pub(super) proof: Proof,
+    pub(super) method: AuthMethod,
 }
 
 /// The method by which a user was authenticated.
-pub(super) enum Proof {
+pub(super) enum AuthMethod {
     /// The client is local and the user has no password.
     Address,
     /// The password matched this verifier.
@@ -39,17 +39,22 @@ pub(super) enum Proof {
 }
 
 /// Checks the credentials of HTTP requests.
-pub(super) struct Guard {
+pub(super) struct Authenticator {
     default_user: String,
     secret: [u8; 32],
     /// Cache of successful logins. Maps a user name to the verifier and a keyed digest of the password that matched it.
-    known: Mutex<HashMap<String, (String, [u8; 32])>>,
-    checks: Arc<Semaphore>,
+    login_cache: Mutex<HashMap<String, (String, [u8; 32])>>,
+    check_permits: Arc<Semaphore>,
 }
 
-impl Guard {
+impl Authenticator {
     pub(super) fn new(default_user: String, secret: [u8; 32]) -> Self {
-        Guard { default_user, secret, known: Mutex::default(), checks: Arc::new(Semaphore::new(CHECKS)) }
+        Authenticator {
+            default_user,
+            secret,
+            login_cache: Mutex::default(),
+            check_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_CHECKS)),
+        }
     }
 
     /// Authenticates a request against the roles of `database` and returns the user name.
@@ -80,19 +85,19 @@ impl Guard {
         match headers.get(header::AUTHORIZATION) {
             None => match database.credentials(&self.default_user) {
                 Some(Credentials::NoPassword) if is_local(client, headers, uri) => {
-                    Ok(Login { user: self.default_user.clone(), proof: Proof::Address })
+                    Ok(Login { user: self.default_user.clone(), method: AuthMethod::Address })
                 }
                 _ => Err(Error::new(ErrorKind::InvalidAuthorization, "credentials are required")
                     .hint("Send the user's name and password with HTTP basic authentication.")),
             },
             Some(value) => {
-                if let Some(token) = of_scheme("bearer", value.as_bytes()) {
+                if let Some(token) = credentials_for_scheme("bearer", value.as_bytes()) {
                     return bearer(database, token);
                 }
                 let (user, password) = basic(value.as_bytes())
                     .ok_or_else(|| Error::new(ErrorKind::InvalidAuthorization, "malformed Authorization header"))?;
-                match self.proof(database, client, headers, uri, &user, password).await? {
-                    Some(proof) => Ok(Login { user, proof }),
+                match self.authenticate_basic(database, client, headers, uri, &user, password).await? {
+                    Some(method) => Ok(Login { user, method }),
                     None => Err(Error::new(
                         ErrorKind::InvalidPassword,
                         format!("password authentication failed for user \"{user}\""),
@@ -103,7 +108,7 @@ impl Guard {
     }
 
     /// Checks basic authentication credentials. Returns the authentication method, or `None` if they are rejected.
-    async fn proof(
+    async fn authenticate_basic(
         &self,
         database: &dyn Database,
         client: Client,
@@ -111,38 +116,38 @@ impl Guard {
         uri: &Uri,
         user: &str,
         password: String,
-    ) -> Result<Option<Proof>> {
+    ) -> Result<Option<AuthMethod>> {
         let text = match database.credentials(user) {
-            Some(Credentials::NoPassword) => return Ok(is_local(client, headers, uri).then_some(Proof::Address)),
+            Some(Credentials::NoPassword) => return Ok(is_local(client, headers, uri).then_some(AuthMethod::Address)),
             Some(Credentials::Scram(text)) => Some(text),
             None => None,
         };
         let digest = sign(&self.secret, password.as_bytes());
         if let Some(text) = &text
-            && self.known.lock().get(user).is_some_and(|(v, d)| v == text && *d == digest)
+            && self.login_cache.lock().get(user).is_some_and(|(v, d)| v == text && *d == digest)
         {
-            return Ok(Some(Proof::Password { verifier: text.clone() }));
+            return Ok(Some(AuthMethod::Password { verifier: text.clone() }));
         }
         // Check a password even for an unknown user, so that timing does not reveal which users exist.
         let verifier = text.as_deref().and_then(Verifier::parse);
-        let right = self.check(verifier, password, user).await?;
-        let Some(text) = text.filter(|_| right) else { return Ok(None) };
-        let mut known = self.known.lock();
-        if known.len() >= CACHE {
-            known.clear();
+        let is_correct = self.check(verifier, password, user).await?;
+        let Some(text) = text.filter(|_| is_correct) else { return Ok(None) };
+        let mut cache = self.login_cache.lock();
+        if cache.len() >= MAX_CACHED_LOGINS {
+            cache.clear();
         }
-        known.insert(user.to_string(), (text.clone(), digest));
-        Ok(Some(Proof::Password { verifier: text }))
+        cache.insert(user.to_string(), (text.clone(), digest));
+        Ok(Some(AuthMethod::Password { verifier: text }))
     }
 
     async fn check(&self, verifier: Option<Verifier>, password: String, user: &str) -> Result<bool> {
         let closed = |_| Error::new(ErrorKind::AdminShutdown, "the server is shutting down");
-        let permit = self.checks.clone().acquire_owned().await.map_err(closed)?;
+        let permit = self.check_permits.clone().acquire_owned().await.map_err(closed)?;
         let mock = crate::wire::mock_verifier(&self.secret, user);
         let check = tokio::task::spawn_blocking(move || {
-            let right = verifier.as_ref().unwrap_or(&mock).accepts(&password) && verifier.is_some();
+            let is_correct = verifier.as_ref().unwrap_or(&mock).accepts(&password) && verifier.is_some();
             drop(permit);
-            right
+            is_correct
         });
         check.await.map_err(|e| Error::internal(format!("could not check password: {e}")))
     }
@@ -150,31 +155,31 @@ impl Guard {
 
 /// Validates a bearer token and returns the login of its user.
 fn bearer(database: &dyn Database, token: &str) -> Result<Login> {
-    let refused = || {
+    let invalid_token = || {
         Error::new(ErrorKind::InvalidAuthorization, "token is invalid or has expired")
             .hint("Request a new token from POST /tokens with the user's name and password.")
     };
-    let token = Token::parse(token).ok_or_else(refused)?;
+    let token = Token::parse(token).ok_or_else(invalid_token)?;
     let verifier = match database.credentials(token.user()) {
         Some(Credentials::Scram(verifier)) => Some(verifier),
         Some(Credentials::NoPassword) | None => None,
     };
     // Verify the token even for an unknown user, so that timing does not reveal which users exist.
-    let is_good = token.is_good(verifier.as_deref().unwrap_or_default());
-    if verifier.is_none() || !is_good {
-        return Err(refused());
+    let is_valid = token.is_valid(verifier.as_deref().unwrap_or_default());
+    if verifier.is_none() || !is_valid {
+        return Err(invalid_token());
     }
-    Ok(Login { user: token.user().to_owned(), proof: Proof::Token })
+    Ok(Login { user: token.user().to_owned(), method: AuthMethod::Token })
 }
 
 /// Returns the credentials in an Authorization header if it uses the scheme `name`.
-fn of_scheme<'a>(name: &str, value: &'a [u8]) -> Option<&'a str> {
+fn credentials_for_scheme<'a>(name: &str, value: &'a [u8]) -> Option<&'a str> {
     let (scheme, credentials) = std::str::from_utf8(value).ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case(name).then(|| credentials.trim())
 }
 
 fn basic(value: &[u8]) -> Option<(String, String)> {
-    let decoded = String::from_utf8(BASE64.decode(of_scheme("basic", value)?).ok()?).ok()?;
+    let decoded = String::from_utf8(BASE64.decode(credentials_for_scheme("basic", value)?).ok()?).ok()?;
     let (user, password) = decoded.split_once(':')?;
     Some((user.to_string(), password.to_string()))
 }
@@ -186,10 +191,10 @@ pub(super) fn is_local(client: Client, headers: &HeaderMap, uri: &Uri) -> bool {
     }
     let host = uri.authority().map(|a| a.as_str()).or_else(|| headers.get(header::HOST)?.to_str().ok());
     // HTTP/1.0 clients may omit the Host header, but browsers always send it.
-    host.is_none_or(names_this_machine)
+    host.is_none_or(is_localhost_or_ip)
 }
 
-fn names_this_machine(host: &str) -> bool {
+fn is_localhost_or_ip(host: &str) -> bool {
     let name = match host.strip_prefix('[') {
         Some(v6) => v6.split(']').next().unwrap_or_default(),
         None => host.split(':').next().unwrap_or_default(),
@@ -202,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts() {
+    fn accepts_only_localhost_and_ip_addresses_as_hosts() {
         for (host, local) in [
             ("localhost:8080", true),
             ("127.0.0.1", true),
@@ -211,12 +216,12 @@ mod tests {
             ("127.0.0.1.evil.example", false),
             ("", false),
         ] {
-            assert_eq!(names_this_machine(host), local, "{host}");
+            assert_eq!(is_localhost_or_ip(host), local, "{host}");
         }
     }
 
     #[test]
-    fn basic_credentials() {
+    fn parses_basic_credentials() {
         assert_eq!(basic(b"Basic YTpiOmM="), Some(("a".into(), "b:c".into())));
         for bad in [&b"Basic"[..], b"Bearer x", b"Basic !!!", b"Basic YQ==", b"\xff"] {
             assert_eq!(basic(bad), None);

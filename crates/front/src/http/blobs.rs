@@ -4,14 +4,14 @@
 //! chunks of a blob are in memory at a time, regardless of its size. Cross-origin uploads are accepted only from
 //! allowed origins.
 
-use super::query::Queries;
-use super::{Failure, body, cors, not_found};
+use super::query::QueryRunner;
+use super::{HttpError, body, cors, not_found};
 use crate::client::Client;
 use atoll_model::{
-    BLOBS, BOOTSTRAP_ROLE, Blob, Catalog, Error, ErrorKind, Outcome, Privileges, Result, Securable, Site,
+    BLOBS_TABLE, BOOTSTRAP_ROLE, Blob, Catalog, Error, ErrorKind, Outcome, Privileges, Result, Securable, Site,
 };
 use atoll_ports::objects::ObjectBytes;
-use atoll_ports::session::{Database, Objects, Startup};
+use atoll_ports::session::{Database, ObjectStoreRef, Startup};
 use axum::Json;
 use axum::body::{Body, BodyDataStream};
 use axum::extract::{Extension, Path, Request, State};
@@ -29,13 +29,13 @@ use tokio::time::timeout;
 use utoipa::ToSchema;
 
 /// Maximum size of a blob, in bytes.
-const MOST: u64 = 64 << 30;
+const MAX_BLOB_BYTES: u64 = 64 << 30;
 
 /// Timeout for receiving the next chunk of an upload.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Limits concurrent uploads, because each may buffer one part for the object store. Further uploads wait.
-static PLACES: Semaphore = Semaphore::const_new(32);
+static UPLOAD_PERMITS: Semaphore = Semaphore::const_new(32);
 
 /// Maximum length of a media type, in bytes.
 const MAX_MEDIA_TYPE: usize = 255;
@@ -59,26 +59,26 @@ pub(super) struct BlobAnswer {
     (status = "5XX", description = "The blob could not be stored", body = super::ErrorAnswer),
 ), security((), ("basic" = []), ("bearer" = [])))]
 pub(super) async fn add(
-    State(queries): State<Arc<Queries>>,
+    State(queries): State<Arc<QueryRunner>>,
     Extension(client): Extension<Client>,
     Extension(database): Extension<Arc<dyn Database>>,
     request: Request,
-) -> Result<Response, Failure> {
-    let user = queries.guard.user(&*database, client, request.headers(), request.uri()).await?;
-    permitted(&database.catalog(), &user, Privileges::INSERT)?;
+) -> Result<Response, HttpError> {
+    let user = queries.authenticator.user(&*database, client, request.headers(), request.uri()).await?;
+    check_privileges(&database.catalog(), &user, Privileges::INSERT)?;
     if !cors::is_allowed(&request) {
         check_origin(request.headers())?;
     }
     let media_type = media_type(request.headers())?;
-    if body::announced_length(&request) > MOST {
-        return Err(Failure::with_status(StatusCode::PAYLOAD_TOO_LARGE, too_large()));
+    if body::announced_length(&request) > MAX_BLOB_BYTES {
+        return Err(HttpError::with_status(StatusCode::PAYLOAD_TOO_LARGE, too_large()));
     }
-    let _place = PLACES.acquire().await.map_err(|_| Error::internal("blob upload semaphore is closed"))?;
+    let _permit = UPLOAD_PERMITS.acquire().await.map_err(|_| Error::internal("blob upload semaphore is closed"))?;
     let site = database.catalog().object_store().cloned();
-    let store = database.objects(Objects::At(site.as_ref()))?;
+    let store = database.objects(ObjectStoreRef::Site(site.as_ref()))?;
     let object = random_name()?;
-    let (pieces, digest) = digested(request.into_body().into_data_stream());
-    store.write(&object, pieces).await?;
+    let (chunks, digest) = hash_body(request.into_body().into_data_stream());
+    store.write(&object, chunks).await?;
     let (id, bytes) = digest.await.map_err(|_| Error::internal("blob upload finished without a digest"))?;
     let blob = Blob { id, bytes, media_type, object, site: site.as_ref().map(|site| site.name.clone()) };
     let startup = queries.startup(user, Some(BOOTSTRAP_ROLE.to_owned()));
@@ -90,7 +90,7 @@ pub(super) async fn add(
         if !matches!(written, Ok(None)) && !unknown {
             let _ = store.remove(&blob.object).await;
         }
-        written.map(|before| before.unwrap_or(blob))
+        written.map(|existing| existing.unwrap_or(blob))
     });
     let Blob { id, bytes, media_type, .. } =
         written.await.map_err(|e| Error::internal(format!("could not store blob: {e}")))??;
@@ -103,17 +103,19 @@ pub(super) async fn add(
 async fn write(database: &dyn Database, startup: Startup, blob: &Blob, site: Option<&Site>) -> Result<Option<Blob>> {
     let mut session = database.connect(startup).await?;
     let mut written = session.add_blob(blob, site, None).await;
-    if let Ok(Some(before)) = &written
-        && is_lost(database, before).await
+    if let Ok(Some(existing)) = &written
+        && is_lost(database, existing).await
     {
-        written = session.add_blob(blob, site, Some(before)).await;
+        written = session.add_blob(blob, site, Some(existing)).await;
     }
     let ended = session.sync(written.is_err()).await;
-    written.and_then(|before| ended.map(|()| before))
+    written.and_then(|existing| ended.map(|()| existing))
 }
 
 async fn is_lost(database: &dyn Database, blob: &Blob) -> bool {
-    let first = async { database.objects(Objects::Of(blob))?.read(&blob.object, 0..blob.bytes.min(1)).await.map(drop) };
+    let first = async {
+        database.objects(ObjectStoreRef::Blob(blob))?.read(&blob.object, 0..blob.bytes.min(1)).await.map(drop)
+    };
     matches!(first.await, Err(error) if matches!(error.kind(), ErrorKind::NoRow | ErrorKind::Io | ErrorKind::UndefinedObject))
 }
 
@@ -124,14 +126,14 @@ async fn is_lost(database: &dyn Database, blob: &Blob) -> bool {
     (status = 404, description = "The blob does not exist", body = super::ErrorAnswer),
 ), security((), ("basic" = []), ("bearer" = [])))]
 pub(super) async fn get(
-    State(queries): State<Arc<Queries>>,
+    State(queries): State<Arc<QueryRunner>>,
     Extension(client): Extension<Client>,
     Extension(database): Extension<Arc<dyn Database>>,
     Path(id): Path<String>,
     request: Request,
-) -> Result<Response, Failure> {
-    let user = queries.guard.user(&*database, client, request.headers(), request.uri()).await?;
-    permitted(&database.catalog(), &user, Privileges::SELECT)?;
+) -> Result<Response, HttpError> {
+    let user = queries.authenticator.user(&*database, client, request.headers(), request.uri()).await?;
+    check_privileges(&database.catalog(), &user, Privileges::SELECT)?;
     let Some(blob) = find(&queries, &*database, user, &id).await? else {
         return Err(not_found(request.uri().clone()).await);
     };
@@ -140,19 +142,24 @@ pub(super) async fn get(
 }
 
 /// Looks up a blob by ID. The caller must have checked the user's privileges.
-pub(super) async fn find(queries: &Queries, database: &dyn Database, user: String, id: &str) -> Result<Option<Blob>> {
+pub(super) async fn find(
+    queries: &QueryRunner,
+    database: &dyn Database,
+    user: String,
+    id: &str,
+) -> Result<Option<Blob>> {
     let mut session = database.connect(queries.startup(user, Some(BOOTSTRAP_ROLE.to_owned()))).await?;
     let found = session.find_blob(id).await;
     session.sync(found.is_err()).await?;
     found
 }
 
-pub(super) fn permitted(catalog: &Catalog, user: &str, wanted: Privileges) -> Result<()> {
-    let may = match catalog.table(BLOBS) {
-        Some(table) => catalog.privileges_of(user, Securable::Relation(table.id)).contain(wanted),
+pub(super) fn check_privileges(catalog: &Catalog, user: &str, wanted: Privileges) -> Result<()> {
+    let is_allowed = match catalog.table(BLOBS_TABLE) {
+        Some(table) => catalog.privileges_of(user, Securable::Relation(table.id)).contains(wanted),
         None => catalog.is_superuser(user),
     };
-    if may {
+    if is_allowed {
         return Ok(());
     }
     Err(Error::new(ErrorKind::InsufficientPrivilege, "permission denied for blobs")
@@ -177,21 +184,25 @@ fn media_type(headers: &HeaderMap) -> Result<String> {
         return Err(Error::unsupported("Content-Encoding is not supported for blobs")
             .hint("Omit the Content-Encoding header. A compressed file can be uploaded as an ordinary blob."));
     }
-    let given = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default().trim();
-    if given.to_ascii_lowercase().starts_with("multipart/") {
+    let content_type =
+        headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default().trim();
+    if content_type.to_ascii_lowercase().starts_with("multipart/") {
         return Err(Error::unsupported("multipart uploads are not supported")
             .hint("Send the file as the request body: curl --data-binary @FILE -H 'Content-Type: image/png' …"));
     }
     // curl sends the form type by default when no Content-Type is specified.
-    if given.is_empty() || given.eq_ignore_ascii_case("application/x-www-form-urlencoded") {
+    if content_type.is_empty() || content_type.eq_ignore_ascii_case("application/x-www-form-urlencoded") {
         return Ok("application/octet-stream".to_owned());
     }
-    let (kind, rest) = given.split_once('/').unwrap_or_default();
+    let (kind, rest) = content_type.split_once('/').unwrap_or_default();
     let is_word = |text: &str| !text.is_empty() && !text.contains([',', '/', ' ', ';']);
-    if given.len() > MAX_MEDIA_TYPE || !is_word(kind) || !is_word(rest.split(';').next().unwrap_or_default().trim()) {
-        return Err(Error::new(ErrorKind::InvalidText, format!("invalid media type \"{given}\"")));
+    if content_type.len() > MAX_MEDIA_TYPE
+        || !is_word(kind)
+        || !is_word(rest.split(';').next().unwrap_or_default().trim())
+    {
+        return Err(Error::new(ErrorKind::InvalidText, format!("invalid media type \"{content_type}\"")));
     }
-    Ok(given.to_owned())
+    Ok(content_type.to_owned())
 }
 
 fn random_name() -> Result<String> {
@@ -206,38 +217,39 @@ fn hexadecimal(bytes: &[u8]) -> String {
 
 /// Wraps a request body in a stream that hashes it. The receiver yields the SHA-256 digest and the size once the stream
 /// ends.
-fn digested(body: BodyDataStream) -> (ObjectBytes, tokio::sync::oneshot::Receiver<(String, u64)>) {
-    let (told, hears) = tokio::sync::oneshot::channel();
-    let state = (body, Context::new(&SHA256), 0_u64, Some(told));
-    let pieces = stream::try_unfold(state, |(mut body, mut context, mut count, mut told)| async move {
-        let next = timeout(PATIENCE, body.next()).await.map_err(|_| broken(&"timed out waiting for data"))?;
+fn hash_body(body: BodyDataStream) -> (ObjectBytes, tokio::sync::oneshot::Receiver<(String, u64)>) {
+    let (digest_tx, digest_rx) = tokio::sync::oneshot::channel();
+    let state = (body, Context::new(&SHA256), 0_u64, Some(digest_tx));
+    let chunks = stream::try_unfold(state, |(mut body, mut context, mut count, mut digest_tx)| async move {
+        let next =
+            timeout(CHUNK_TIMEOUT, body.next()).await.map_err(|_| body_read_error(&"timed out waiting for data"))?;
         match next {
-            Some(piece) => {
-                let piece = piece.map_err(|e| broken(&e))?;
-                context.update(&piece);
-                count += piece.len() as u64;
-                if count > MOST {
+            Some(chunk) => {
+                let chunk = chunk.map_err(|e| body_read_error(&e))?;
+                context.update(&chunk);
+                count += chunk.len() as u64;
+                if count > MAX_BLOB_BYTES {
                     return Err(too_large());
                 }
-                Ok(Some((piece, (body, context, count, told))))
+                Ok(Some((chunk, (body, context, count, digest_tx))))
             }
             None => {
-                if let Some(told) = told.take() {
-                    let _ = told.send((hexadecimal(context.finish().as_ref()), count));
+                if let Some(digest_tx) = digest_tx.take() {
+                    let _ = digest_tx.send((hexadecimal(context.finish().as_ref()), count));
                 }
                 Ok(None)
             }
         }
     });
-    (pieces.boxed(), hears)
+    (chunks.boxed(), digest_rx)
 }
 
 fn too_large() -> Error {
-    Error::new(ErrorKind::ProgramLimit, format!("blob exceeds the limit of {MOST} bytes"))
+    Error::new(ErrorKind::ProgramLimit, format!("blob exceeds the limit of {MAX_BLOB_BYTES} bytes"))
 }
 
-fn broken(why: &dyn std::fmt::Display) -> Error {
-    Error::new(ErrorKind::ProtocolViolation, format!("could not read request body: {why}"))
+fn body_read_error(cause: &dyn std::fmt::Display) -> Error {
+    Error::new(ErrorKind::ProtocolViolation, format!("could not read request body: {cause}"))
 }
 
 /// Builds the response for a blob, honoring range and conditional headers.
@@ -246,16 +258,16 @@ pub(super) async fn respond(
     method: &Method,
     headers: &HeaderMap,
     blob: &Blob,
-    keep: &'static str,
-) -> Result<Response, Failure> {
+    cache_control: &'static str,
+) -> Result<Response, HttpError> {
     let tag = format!("\"{}\"", blob.id);
     let names = |name| {
-        let given = headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok())?;
-        Some(given.split(',').any(|one| one.trim().trim_start_matches("W/") == tag || one.trim() == "*"))
+        let content_type = headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok())?;
+        Some(content_type.split(',').any(|one| one.trim().trim_start_matches("W/") == tag || one.trim() == "*"))
     };
     let mut response = Response::builder()
         .header(header::ETAG, &tag)
-        .header(header::CACHE_CONTROL, keep)
+        .header(header::CACHE_CONTROL, cache_control)
         .header(header::ACCEPT_RANGES, "bytes")
         .header(header::CONTENT_TYPE, &blob.media_type)
         // Sandbox uploaded HTML, so that it cannot act with this server's origin.
@@ -270,16 +282,17 @@ pub(super) async fn respond(
         return finished(response.status(StatusCode::NOT_MODIFIED).body(Body::empty()));
     }
     let wanted = headers.get(header::RANGE).filter(|_| names(header::IF_RANGE) != Some(false));
-    let wanted = wanted.and_then(|value| range(value.to_str().ok()?, blob.bytes));
+    let wanted = wanted.and_then(|value| parse_range(value.to_str().ok()?, blob.bytes));
     let range = match wanted {
         Some(Some(range)) => {
-            let shown = format!("bytes {}-{}/{}", range.start, range.end - 1, blob.bytes);
-            response = response.status(StatusCode::PARTIAL_CONTENT).header(header::CONTENT_RANGE, shown);
+            let content_range = format!("bytes {}-{}/{}", range.start, range.end - 1, blob.bytes);
+            response = response.status(StatusCode::PARTIAL_CONTENT).header(header::CONTENT_RANGE, content_range);
             range
         }
         Some(None) => {
-            let shown = format!("bytes */{}", blob.bytes);
-            let response = response.status(StatusCode::RANGE_NOT_SATISFIABLE).header(header::CONTENT_RANGE, shown);
+            let content_range = format!("bytes */{}", blob.bytes);
+            let response =
+                response.status(StatusCode::RANGE_NOT_SATISFIABLE).header(header::CONTENT_RANGE, content_range);
             return finished(response.body(Body::empty()));
         }
         None => 0..blob.bytes,
@@ -288,14 +301,14 @@ pub(super) async fn respond(
     if *method == Method::HEAD {
         return finished(response.body(Body::empty()));
     }
-    let bytes = database.objects(Objects::Of(blob))?.read(&blob.object, range).await?;
+    let bytes = database.objects(ObjectStoreRef::Blob(blob))?.read(&blob.object, range).await?;
     let bytes = bytes.inspect_err(|error| tracing::warn!(%error, "could not finish reading blob"));
     finished(response.body(Body::from_stream(bytes)))
 }
 
 /// Parses a `Range` header for a blob of `bytes` bytes. Returns `None` if the header has several ranges or is
 /// malformed, in which case the whole blob is sent. Returns `Some(None)` if the range is unsatisfiable.
-fn range(wanted: &str, bytes: u64) -> Option<Option<Range<u64>>> {
+fn parse_range(wanted: &str, bytes: u64) -> Option<Option<Range<u64>>> {
     let (from, to) = wanted.trim().strip_prefix("bytes=")?.split_once('-')?;
     let number = |text: &str| text.trim().parse::<u64>().ok();
     let range = match (from.trim(), to.trim()) {
@@ -317,24 +330,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_those_of_http() {
-        assert_eq!(range("bytes=0-3", 10), Some(Some(0..4)));
-        assert_eq!(range("bytes=8-30", 10), Some(Some(8..10)));
-        assert_eq!(range("bytes=-4", 10), Some(Some(6..10)));
-        assert_eq!(range("bytes=-40", 10), Some(Some(0..10)));
-        assert_eq!(range("bytes=4-", 10), Some(Some(4..10)));
-        assert_eq!(range("bytes=10-", 10), Some(None));
-        assert_eq!(range("bytes=-0", 10), Some(None));
-        assert_eq!(range("bytes=0-0", 0), Some(None));
+    fn parses_range_header() {
+        assert_eq!(parse_range("bytes=0-3", 10), Some(Some(0..4)));
+        assert_eq!(parse_range("bytes=8-30", 10), Some(Some(8..10)));
+        assert_eq!(parse_range("bytes=-4", 10), Some(Some(6..10)));
+        assert_eq!(parse_range("bytes=-40", 10), Some(Some(0..10)));
+        assert_eq!(parse_range("bytes=4-", 10), Some(Some(4..10)));
+        assert_eq!(parse_range("bytes=10-", 10), Some(None));
+        assert_eq!(parse_range("bytes=-0", 10), Some(None));
+        assert_eq!(parse_range("bytes=0-0", 0), Some(None));
         for all in ["bytes=3-1", "bytes=0-1,4-5", "bytes=x-2", "lines=1-2", "bytes=-", ""] {
-            assert_eq!(range(all, 10), None, "{all}");
+            assert_eq!(parse_range(all, 10), None, "{all}");
         }
     }
 
     #[test]
-    fn media_types_are_told() {
-        let of = |given: &'static str| {
-            let headers = [(header::CONTENT_TYPE, HeaderValue::from_static(given))].into_iter().collect();
+    fn validates_media_type() {
+        let of = |content_type: &'static str| {
+            let headers = [(header::CONTENT_TYPE, HeaderValue::from_static(content_type))].into_iter().collect();
             media_type(&headers).map_err(|e| e.kind())
         };
         assert_eq!(of("image/png").as_deref(), Ok("image/png"));

@@ -5,7 +5,7 @@
 //! have a JSON body even where the body is otherwise optional. The exception is an origin that [`cors`] allows for the
 //! route.
 
-use super::{Failure, cors};
+use super::{HttpError, cors};
 use atoll_model::{Error, ErrorKind};
 use axum::Json;
 use axum::extract::{FromRequest, Request};
@@ -24,7 +24,7 @@ pub(super) fn announced_length(request: &Request) -> u64 {
 }
 
 /// Reads and deserializes the JSON body.
-pub(super) async fn required<T: DeserializeOwned>(request: Request) -> Result<T, Failure> {
+pub(super) async fn required<T: DeserializeOwned>(request: Request) -> Result<T, HttpError> {
     // A client without `Expect` is already sending, and might miss a response that comes before its body is read.
     if request.headers().contains_key(header::EXPECT)
         && let Some(&MaxBytes(limit)) = request.extensions().get::<MaxBytes>()
@@ -32,28 +32,28 @@ pub(super) async fn required<T: DeserializeOwned>(request: Request) -> Result<T,
     {
         let error =
             Error::new(ErrorKind::ProtocolViolation, format!("request body exceeds the limit of {limit} bytes"));
-        return Err(Failure::with_status(StatusCode::PAYLOAD_TOO_LARGE, error));
+        return Err(HttpError::with_status(StatusCode::PAYLOAD_TOO_LARGE, error));
     }
     let read = Json::from_request(request, &()).await;
     read.map(|Json(body)| body).map_err(|rejection| {
-        Failure::with_status(rejection.status(), Error::new(ErrorKind::ProtocolViolation, rejection.body_text()))
+        HttpError::with_status(rejection.status(), Error::new(ErrorKind::ProtocolViolation, rejection.body_text()))
     })
 }
 
 /// Reads the JSON body, or returns the default if it is empty. A POST from a web page must have a body, because
 /// browsers send a preflight request for the other write methods but not for an empty POST.
-pub(super) async fn optional<T: DeserializeOwned + Default>(request: Request) -> Result<T, Failure> {
-    let may_be_unasked = request.method() == Method::POST
+pub(super) async fn optional<T: DeserializeOwned + Default>(request: Request) -> Result<T, HttpError> {
+    let may_skip_preflight = request.method() == Method::POST
         && request.headers().contains_key(header::ORIGIN)
         && !cors::is_allowed(&request);
-    if request.body().is_end_stream() && !may_be_unasked {
+    if request.body().is_end_stream() && !may_skip_preflight {
         return Ok(T::default());
     }
     required(request).await
 }
 
 /// Checks that the body is absent or an empty object. Web pages must send the empty object with a POST.
-pub(super) async fn none(request: Request) -> Result<(), Failure> {
+pub(super) async fn expect_empty(request: Request) -> Result<(), HttpError> {
     #[derive(Default, serde::Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Empty {}

@@ -5,10 +5,10 @@
 //! are quoted. Request values are passed as parameters or quoted literals. Unrecognized parameters are rejected.
 
 use super::endpoints::Endpoints;
-use super::json::Given;
-use super::measure::Route;
-use super::query::{Queries, QueryAnswer, Step, Terms};
-use super::{Failure, actions, cors, data, not_found};
+use super::json::RawParam;
+use super::query::{ExecutionOptions, QueryAnswer, QueryRunner, SqlStep};
+use super::request_metrics::Route;
+use super::{HttpError, actions, cors, data, not_found};
 use crate::client::Client;
 use atoll_model::{Catalog, Error, ErrorKind, Result, SYSTEM_SCHEMA, Table};
 use atoll_ports::session::Database;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 const DEFAULT_TABLE: &str = "records";
 
 /// The built-in route that a path resolves to.
-enum Found<'a> {
+enum BuiltInRoute<'a> {
     Data(data::Target<'a>),
     Action(actions::Action),
 }
@@ -37,32 +37,32 @@ pub(super) async fn call(
     request: Request,
 ) -> Response {
     let found = match path {
-        ["data", rest @ ..] => data::Target::of(rest, request.uri().path()).map(Found::Data),
-        ["cluster", "actions", name] => actions::Action::named(name).map(Found::Action),
+        ["data", rest @ ..] => data::Target::from_path(rest, request.uri().path()).map(BuiltInRoute::Data),
+        ["cluster", "actions", name] => actions::Action::from_name(name).map(BuiltInRoute::Action),
         _ => None,
     };
     let Some(found) = found else { return not_found(request.uri().clone()).await.into_response() };
     let route = match &found {
-        Found::Data(target) => target.route().to_owned(),
-        Found::Action(_) => format!("/{}", path.join("/")),
+        BuiltInRoute::Data(target) => target.route().to_owned(),
+        BuiltInRoute::Action(_) => format!("/{}", path.join("/")),
     };
-    let answer = async {
+    let result = async {
         cors::reject(&request)?;
-        let user = endpoints.queries.guard.user(database, client, request.headers(), request.uri()).await?;
+        let user = endpoints.queries.authenticator.user(database, client, request.headers(), request.uri()).await?;
         let caller = Caller { queries: &endpoints.queries, database, catalog: database.catalog(), user };
         match found {
-            Found::Data(target) => data::call(&caller, target, request).await,
-            Found::Action(action) => actions::call(&caller, action, request).await,
+            BuiltInRoute::Data(target) => data::call(&caller, target, request).await,
+            BuiltInRoute::Action(action) => actions::call(&caller, action, request).await,
         }
     };
-    let mut response = answer.await.into_response();
+    let mut response = result.await.into_response();
     response.extensions_mut().insert(Route(route));
     response
 }
 
 /// The authenticated user of a request, and the handles needed to run statements as that user.
 pub(super) struct Caller<'a> {
-    pub(super) queries: &'a Arc<Queries>,
+    pub(super) queries: &'a Arc<QueryRunner>,
     pub(super) database: &'a dyn Database,
     pub(super) catalog: Arc<Catalog>,
     pub(super) user: String,
@@ -73,12 +73,12 @@ impl Caller<'_> {
     ///
     /// # Errors
     /// 404 if the table does not exist.
-    pub(super) fn table(&self, name: Option<&str>) -> Result<&Table, Failure> {
+    pub(super) fn table(&self, name: Option<&str>) -> Result<&Table, HttpError> {
         let wanted = name.unwrap_or(DEFAULT_TABLE);
         let table = self.catalog.table(wanted).filter(|table| !table.name.starts_with(SYSTEM_SCHEMA));
         table.map(|table| &**table).ok_or_else(|| {
             let error = Error::new(ErrorKind::UndefinedTable, format!("table \"{wanted}\" does not exist"));
-            Failure::with_status(
+            HttpError::with_status(
                 StatusCode::NOT_FOUND,
                 if name.is_none() { error.hint("Specify a table with the \"table\" parameter.") } else { error },
             )
@@ -89,9 +89,15 @@ impl Caller<'_> {
     ///
     /// # Errors
     /// The statement's error, without its position, because the client did not write the SQL.
-    pub(super) async fn ask(&self, sql: String, params: Vec<Given>, terms: Terms) -> Result<QueryAnswer> {
-        let (startup, step) = (self.queries.startup(self.user.clone(), None), Step { sql, declared: vec![], params });
-        self.queries.clone().ask(self.database, startup, vec![step], terms).await.map_err(Error::without_position)
+    pub(super) async fn execute(
+        &self,
+        sql: String,
+        params: Vec<RawParam>,
+        terms: ExecutionOptions,
+    ) -> Result<QueryAnswer> {
+        let (startup, step) =
+            (self.queries.startup(self.user.clone(), None), SqlStep { sql, declared: vec![], params });
+        self.queries.clone().execute(self.database, startup, vec![step], terms).await.map_err(Error::without_position)
     }
 }
 
@@ -103,7 +109,7 @@ impl Parameters {
     ///
     /// # Errors
     /// 22021 for invalid UTF-8. Lossy decoding would store different characters than the client sent.
-    pub(super) fn of(uri: &Uri) -> Result<Parameters> {
+    pub(super) fn from_uri(uri: &Uri) -> Result<Parameters> {
         let decoded = |text: &str| {
             let text = text.replace('+', " ");
             let decoded = percent_decode_str(&text).decode_utf8().map(String::from);
@@ -148,7 +154,7 @@ impl Parameters {
     ///
     /// # Errors
     /// 42P02 if any remain.
-    pub(super) fn end(self) -> Result<()> {
+    pub(super) fn reject_remaining(self) -> Result<()> {
         let Some((name, _)) = self.0.first() else { return Ok(()) };
         Err(Error::new(ErrorKind::UndefinedParameter, format!("unrecognized parameter \"{name}\""))
             .hint("See /openapi.json for the parameters that each path accepts."))
@@ -172,7 +178,7 @@ pub(super) fn quoted(name: &str) -> String {
 pub(super) fn not_allowed(method: &Method, uri: &Uri, allowed: &str) -> Response {
     let error = Error::unsupported(format!("path \"{}\" does not support method {method}", uri.path()))
         .hint(format!("Allowed methods: {allowed}."));
-    let mut response = Failure::with_status(StatusCode::METHOD_NOT_ALLOWED, error).into_response();
+    let mut response = HttpError::with_status(StatusCode::METHOD_NOT_ALLOWED, error).into_response();
     if let Ok(allowed) = HeaderValue::from_str(allowed) {
         response.headers_mut().insert(header::ALLOW, allowed);
     }

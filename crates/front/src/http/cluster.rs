@@ -3,10 +3,10 @@
 //! Invariant: only a superuser can change the coordinator or a group's leader. The other routes are open to any client
 //! that may view the node's status.
 
-use super::auth::Guard;
+use super::auth::Authenticator;
 use super::groups::{self, LeaderElection, MemberMetrics};
 use super::process::{Election, NodeMetrics, Process};
-use super::{Failure, body, once};
+use super::{HttpError, body, idempotency};
 use crate::client::Client;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::cluster::NodeInfo;
@@ -21,19 +21,19 @@ use std::sync::Arc;
 use utoipa::ToSchema;
 
 /// Maximum number of timestamps per request.
-const TIMESTAMPS: u16 = 1000;
+const MAX_TIMESTAMPS: u16 = 1000;
 
 /// Maximum number of nodes for which metric series are exported.
-const NODES: usize = 1000;
+const MAX_EXPORTED_NODES: usize = 1000;
 
 /// State of the election handler.
-pub(super) struct Elections {
-    pub(super) guard: Arc<Guard>,
+pub(super) struct ElectionHandlerState {
+    pub(super) guard: Arc<Authenticator>,
     pub(super) database_name: String,
     pub(super) process: Arc<dyn Process>,
 }
 
-impl Elections {
+impl ElectionHandlerState {
     async fn check_superuser(
         &self,
         database: &dyn Database,
@@ -90,19 +90,19 @@ pub(super) enum Elected {
     security((), ("basic" = []), ("bearer" = [])),
 )]
 pub(super) async fn elect(
-    State(elections): State<Arc<Elections>>,
+    State(elections): State<Arc<ElectionHandlerState>>,
     Extension(client): Extension<Client>,
     Extension(database): Extension<Arc<dyn Database>>,
     request: Request,
-) -> Result<Json<Elected>, Failure> {
+) -> Result<Json<Elected>, HttpError> {
     elections.check_superuser(&*database, client, request.headers(), request.uri()).await?;
-    once::reject(request.headers())?;
+    idempotency::reject(request.headers())?;
     let ElectionRequest { group, policy } = body::optional(request).await?;
     let process = &*elections.process;
     if group.is_none() && !process.nodes().is_empty() {
         return Ok(Json(Elected::Coordinator(process.elect(policy.as_deref()).await?)));
     }
-    let group = groups::choose(process, group.as_deref()).await?.name;
+    let group = groups::resolve_group(process, group.as_deref()).await?.name;
     let election = process.elect_leader(&group, policy.as_deref()).await?;
     Ok(Json(Elected::Leader(LeaderElection::new(group, election))))
 }
@@ -134,8 +134,8 @@ pub(super) struct TimestampAnswer {
     ),
     security((), ("basic" = []), ("bearer" = [])),
 )]
-pub(super) async fn timestamp(State(process): State<Arc<dyn Process>>) -> Result<Json<TimestampAnswer>, Failure> {
-    draw(&*process, 1).await
+pub(super) async fn timestamp(State(process): State<Arc<dyn Process>>) -> Result<Json<TimestampAnswer>, HttpError> {
+    allocate_timestamps(&*process, 1).await
 }
 
 /// Allocates several timestamps at once.
@@ -153,19 +153,19 @@ pub(super) async fn timestamp(State(process): State<Arc<dyn Process>>) -> Result
 pub(super) async fn timestamps(
     State(process): State<Arc<dyn Process>>,
     request: Request,
-) -> Result<Json<TimestampAnswer>, Failure> {
+) -> Result<Json<TimestampAnswer>, HttpError> {
     let TimestampRequest { count } = body::optional(request).await?;
     let count = count.unwrap_or(1);
-    if !(1..=TIMESTAMPS).contains(&count) {
-        let message = format!("timestamp count must be between 1 and {TIMESTAMPS}, not {count}");
+    if !(1..=MAX_TIMESTAMPS).contains(&count) {
+        let message = format!("timestamp count must be between 1 and {MAX_TIMESTAMPS}, not {count}");
         return Err(Error::new(ErrorKind::InvalidParameterValue, message).into());
     }
-    draw(&*process, count).await
+    allocate_timestamps(&*process, count).await
 }
 
-async fn draw(process: &dyn Process, count: u16) -> Result<Json<TimestampAnswer>, Failure> {
-    let drawn = process.timestamps(count).await?;
-    Ok(Json(TimestampAnswer { timestamps: drawn.into_iter().map(|timestamp| timestamp.0).collect() }))
+async fn allocate_timestamps(process: &dyn Process, count: u16) -> Result<Json<TimestampAnswer>, HttpError> {
+    let allocated = process.timestamps(count).await?;
+    Ok(Json(TimestampAnswer { timestamps: allocated.into_iter().map(|timestamp| timestamp.0).collect() }))
 }
 
 /// The metrics of a node or a replica group member.
@@ -190,16 +190,16 @@ pub(super) enum Metrics {
 pub(super) async fn node_metrics(
     State(process): State<Arc<dyn Process>>,
     Path(name): Path<String>,
-) -> Result<Json<Metrics>, Failure> {
+) -> Result<Json<Metrics>, HttpError> {
     let mut nodes = process.nodes();
     if let Some(at) = nodes.iter().position(|node| node.node.to_string() == name) {
         return Ok(Json(Metrics::Node(nodes.swap_remove(at))));
     }
     let groups = process.groups().await;
-    if let Some(member) = MemberMetrics::of(&name, &groups) {
+    if let Some(member) = MemberMetrics::for_site(&name, &groups) {
         return Ok(Json(Metrics::Member(member)));
     }
-    let known: Vec<String> = nodes.iter().take(NODES).map(|node| node.node.to_string()).collect();
+    let known: Vec<String> = nodes.iter().take(MAX_EXPORTED_NODES).map(|node| node.node.to_string()).collect();
     let mut hint = match known.is_empty() {
         true => "This is a standalone server. Its metrics are at /metrics.".to_owned(),
         false => format!("The nodes of this cluster are {}.", known.join(", ")),
@@ -209,7 +209,7 @@ pub(super) async fn node_metrics(
         hint += &format!(" The members of replica groups are {}.", Vec::from_iter(members).join(", "));
     }
     let error = Error::new(ErrorKind::UndefinedObject, format!("node or member \"{name}\" does not exist")).hint(hint);
-    Err(Failure::with_status(StatusCode::NOT_FOUND, error))
+    Err(HttpError::with_status(StatusCode::NOT_FOUND, error))
 }
 
 /// A gauge's name, help text and value. The value is `None` while it is unknown.
@@ -231,8 +231,8 @@ const GAUGES: [Gauge; 9] = [
     ("atoll_node_apply_seconds", "Time that the node takes to write a change durably", |n| seconds(n.apply_us)),
 ];
 
-fn flag(is_so: bool) -> Option<f64> {
-    Some(f64::from(u8::from(is_so)))
+fn flag(value: bool) -> Option<f64> {
+    Some(f64::from(u8::from(value)))
 }
 
 fn seconds(micros: u64) -> Option<f64> {
@@ -242,11 +242,11 @@ fn seconds(micros: u64) -> Option<f64> {
 /// Appends the node gauges to `out` in the Prometheus text format. The series are rebuilt for each scrape, so a removed
 /// node leaves none behind.
 pub(super) fn write_gauges(nodes: &[NodeMetrics], out: &mut String) {
-    let nodes = &nodes[..nodes.len().min(NODES)];
-    for (name, help, figure) in GAUGES.iter().filter(|_| !nodes.is_empty()) {
+    let nodes = &nodes[..nodes.len().min(MAX_EXPORTED_NODES)];
+    for (name, help, value_of) in GAUGES.iter().filter(|_| !nodes.is_empty()) {
         // Writing to a string does not fail.
         let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} gauge");
-        for (node, value) in nodes.iter().filter_map(|node| Some((node.node, figure(node)?))) {
+        for (node, value) in nodes.iter().filter_map(|node| Some((node.node, value_of(node)?))) {
             let _ = writeln!(out, "{name}{{node=\"{node}\"}} {value}");
         }
     }

@@ -3,7 +3,7 @@
 //! Invariant: the files contain no data and need no authentication. The page fetches all data through `POST /query`.
 //! Its content security policy forbids loading from other origins, inserting text as markup, and embedding in frames.
 
-use super::{Failure, not_found};
+use super::{HttpError, not_found};
 use axum::extract::Request;
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::middleware::Next;
@@ -35,11 +35,11 @@ const FILES: &[(&str, &str)] = files![
     "screens/cluster.js",
 ];
 
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' blob:; \
+const CONSOLE_CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' blob:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
 /// Serves a console file.
-pub(super) async fn file(uri: Uri) -> Result<Response, Failure> {
+pub(super) async fn file(uri: Uri) -> Result<Response, HttpError> {
     let name = uri.path().strip_prefix("/console/").filter(|name| !name.is_empty()).unwrap_or("index.html");
     let Some((_, text)) = FILES.iter().find(|(known, _)| *known == name) else { return Err(not_found(uri).await) };
     let media_type = match name.rsplit('.').next() {
@@ -50,7 +50,7 @@ pub(super) async fn file(uri: Uri) -> Result<Response, Failure> {
     };
     let headers = [
         (header::CONTENT_TYPE, media_type),
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, CONSOLE_CSP),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::CACHE_CONTROL, "no-cache"),
     ];
@@ -58,7 +58,7 @@ pub(super) async fn file(uri: Uri) -> Result<Response, Failure> {
 }
 
 /// Redirects browsers from `/` to the console, unless an endpoint serves that path.
-pub(super) async fn lead_browsers(request: Request, next: Next) -> Response {
+pub(super) async fn redirect_browsers(request: Request, next: Next) -> Response {
     let accepted = request.headers().get(header::ACCEPT).and_then(|accepted| accepted.to_str().ok());
     let is_browser = request.method() == Method::GET && accepted.is_some_and(|accepted| accepted.contains("text/html"));
     let response = next.run(request).await;

@@ -3,7 +3,7 @@
 //! Invariant: a listed origin can use endpoints and blobs, but never SQL, `/data` or the administrative routes. On a
 //! server without passwords a page acts as the superuser, so the route is the only thing that limits it.
 
-use super::{carried, once};
+use super::{idempotency, session_context};
 use atoll_model::{Error, ErrorKind};
 use axum::Router;
 use axum::extract::{Request, State};
@@ -89,8 +89,8 @@ pub(super) fn allow(router: Router, origins: &[CorsOrigin]) -> Router {
         // Client libraries add headers of their own, such as `traceparent`, which the server ignores.
         .allow_headers(AllowHeaders::mirror_request())
         .expose_headers([
-            carried::SESSION,
-            HeaderName::from_static(once::REPLAYED),
+            session_context::SESSION_HEADER,
+            HeaderName::from_static(idempotency::REPLAYED),
             header::ACCEPT_RANGES,
             header::ALLOW,
             header::CONTENT_RANGE,

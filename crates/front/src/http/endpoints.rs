@@ -6,12 +6,12 @@
 
 use super::blobs;
 use super::built_in::{self, not_allowed};
-use super::carried::Carried;
-use super::json::Given;
-use super::measure::Route;
-use super::once::{self, Once};
-use super::query::{Queries, QueryAnswer, Step, Terms};
-use super::{Failure, body, not_found};
+use super::idempotency::{self, IdempotentRequest};
+use super::json::RawParam;
+use super::query::{ExecutionOptions, QueryAnswer, QueryRunner, SqlStep};
+use super::request_metrics::Route;
+use super::session_context::SessionContext;
+use super::{HttpError, body, not_found};
 use crate::access::Access;
 use crate::client::Client;
 use atoll_model::{
@@ -32,10 +32,10 @@ use std::time::Instant;
 
 /// State shared by the endpoint handlers.
 pub(super) struct Endpoints {
-    pub(super) queries: Arc<Queries>,
+    pub(super) queries: Arc<QueryRunner>,
     pub(super) access: Access,
     /// The OpenAPI document for the built-in routes.
-    pub(super) description: utoipa::openapi::OpenApi,
+    pub(super) openapi: utoipa::openapi::OpenApi,
 }
 
 /// Handles a request that matches no static route.
@@ -43,11 +43,11 @@ pub(super) async fn call(
     State(endpoints): State<Arc<Endpoints>>,
     Extension(client): Extension<Client>,
     request: Request,
-) -> Result<Response, Failure> {
+) -> Result<Response, HttpError> {
     let database = endpoints.access.open().await?;
     let catalog = database.catalog();
     let uri = request.uri().clone();
-    let path = decoded(&uri)?;
+    let path = path_segments(&uri)?;
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
     let found = catalog.endpoints_at(&path);
     if found.is_empty() {
@@ -60,25 +60,26 @@ pub(super) async fn call(
         return Ok(not_allowed(method, &uri, &methods.join(", ")));
     };
     let route = Route(endpoint.definition.path.clone());
-    let began = Instant::now();
-    let carried = Carried::of(request.headers(), None)?;
-    let answer = answer(&endpoints, &*database, (&catalog, endpoint), (client, &carried), &path, request).await;
-    database.answered(endpoint.id, began.elapsed(), answer.is_err());
-    let mut response = carried.onto(answer);
+    let started = Instant::now();
+    let session_context = SessionContext::from_headers(request.headers(), None)?;
+    let result =
+        run_endpoint(&endpoints, &*database, (&catalog, endpoint), (client, &session_context), &path, request).await;
+    database.record_endpoint_request(endpoint.id, started.elapsed(), result.is_err());
+    let mut response = session_context.response_with_clock(result);
     response.extensions_mut().insert(route);
     Ok(response)
 }
 
-async fn answer(
+async fn run_endpoint(
     endpoints: &Endpoints,
     database: &dyn Database,
     (catalog, endpoint): (&Catalog, &Endpoint),
-    (client, carried): (Client, &Arc<Carried>),
+    (client, session_context): (Client, &Arc<SessionContext>),
     path: &[&str],
     request: Request,
-) -> Result<Response, Failure> {
+) -> Result<Response, HttpError> {
     let uri = request.uri().clone();
-    let user = endpoints.queries.guard.user(database, client, request.headers(), &uri).await?;
+    let user = endpoints.queries.authenticator.user(database, client, request.headers(), &uri).await?;
     if !may_execute(catalog, &user, endpoint) {
         let name = endpoint.definition.name();
         return Err(Error::new(ErrorKind::InsufficientPrivilege, format!("permission denied for endpoint {name}"))
@@ -88,41 +89,46 @@ async fn answer(
             ))
             .into());
     }
-    let key = request.headers().get(once::HEADER).filter(|_| endpoint.definition.method != Method::Get).cloned();
+    let key = request.headers().get(idempotency::HEADER).filter(|_| endpoint.definition.method != Method::Get).cloned();
     let wanted = (request.method().clone(), request.headers().clone());
-    let given = Arguments::read(&endpoint.definition, path, request).await?;
-    let once = key.map(|key| {
-        let body = given.body.as_ref().map_or("", |body| body.get());
-        Once::of(&key, endpoint.definition.name(), &user, &[&uri.to_string(), body])
+    let arguments = Arguments::read(&endpoint.definition, path, request).await?;
+    let idempotency = key.map(|key| {
+        let body = arguments.body.as_ref().map_or("", |body| body.get());
+        IdempotentRequest::new(&key, endpoint.definition.name(), &user, &[&uri.to_string(), body])
     });
-    let once = once.transpose()?;
-    let steps = endpoint.definition.statements.iter().map(|statement| Step {
+    let idempotency = idempotency.transpose()?;
+    let steps = endpoint.definition.statements.iter().map(|statement| SqlStep {
         sql: statement.sql.clone(),
         declared: statement.parameters.iter().map(|name| endpoint.definition.type_of(name)).collect(),
-        params: statement.parameters.iter().map(|name| given.value(name)).collect(),
+        params: statement.parameters.iter().map(|name| arguments.value(name)).collect(),
     });
     let startup = endpoints.queries.startup(user.clone(), Some(catalog.owner_of(endpoint.id).to_owned()));
-    let terms = Terms { returns: Some(endpoint.definition.returns), once, is_stamped: false, carried: carried.clone() };
-    let answer = endpoints.queries.clone().ask(database, startup, steps.collect(), terms).await?;
+    let terms = ExecutionOptions {
+        returns: Some(endpoint.definition.returns),
+        idempotency,
+        wants_timestamp: false,
+        session_context: session_context.clone(),
+    };
+    let result = endpoints.queries.clone().execute(database, startup, steps.collect(), terms).await?;
     if endpoint.definition.returns == Returns::Blob {
         // The statement can return any blob ID, so check that the owner may read blobs.
-        blobs::permitted(catalog, catalog.owner_of(endpoint.id), Privileges::SELECT)?;
-        let Some(id) = blob_of(&answer)? else { return Err(not_found(uri).await) };
+        blobs::check_privileges(catalog, catalog.owner_of(endpoint.id), Privileges::SELECT)?;
+        let Some(id) = blob_id(&result)? else { return Err(not_found(uri).await) };
         let blob = blobs::find(&endpoints.queries, database, user, &id).await?;
         let Some(blob) = blob else { return Err(not_found(uri).await) };
         // The endpoint may return a different blob later, so clients must revalidate.
         return blobs::respond(database, &wanted.0, &wanted.1, &blob, "no-cache").await;
     }
-    let mut response = respond(&endpoint.definition, &answer);
-    if answer.is_repeated {
-        response.headers_mut().insert(once::REPLAYED, HeaderValue::from_static("true"));
+    let mut response = respond(&endpoint.definition, &result);
+    if result.is_repeated {
+        response.headers_mut().insert(idempotency::REPLAYED, HeaderValue::from_static("true"));
     }
     Ok(response)
 }
 
 /// Extracts the blob ID from an endpoint's result. Returns `None` if it is NULL.
-fn blob_of(answer: &QueryAnswer) -> Result<Option<String>, Error> {
-    let rows: Result<Vec<BTreeMap<String, Option<String>>>, _> = serde_json::from_str(answer.data.get());
+fn blob_id(result: &QueryAnswer) -> Result<Option<String>, Error> {
+    let rows: Result<Vec<BTreeMap<String, Option<String>>>, _> = serde_json::from_str(result.data.get());
     let row = rows.ok().and_then(|mut rows| rows.pop()).filter(|row| row.len() == 1);
     let row = row.ok_or_else(|| {
         Error::new(ErrorKind::InvalidObjectDefinition, "endpoint that returns a blob must return only the blob ID")
@@ -131,11 +137,11 @@ fn blob_of(answer: &QueryAnswer) -> Result<Option<String>, Error> {
 }
 
 fn may_execute(catalog: &Catalog, user: &str, endpoint: &Endpoint) -> bool {
-    catalog.privileges_of(user, Securable::Relation(endpoint.id)).contain(Privileges::EXECUTE)
+    catalog.privileges_of(user, Securable::Relation(endpoint.id)).contains(Privileges::EXECUTE)
 }
 
 /// Splits the request path into percent-decoded segments.
-fn decoded(uri: &Uri) -> Result<Vec<String>, Error> {
+fn path_segments(uri: &Uri) -> Result<Vec<String>, Error> {
     let part = |part: &str| percent_decode_str(part).decode_utf8().map(|part| part.into_owned());
     let parts: Result<Vec<String>, _> = uri.path().split('/').skip(1).map(part).collect();
     parts.map_err(|_| Error::new(ErrorKind::InvalidEncoding, "request path is not valid UTF-8"))
@@ -149,14 +155,14 @@ struct Arguments {
 }
 
 impl Arguments {
-    async fn read(definition: &EndpointDefinition, path: &[&str], request: Request) -> Result<Arguments, Failure> {
+    async fn read(definition: &EndpointDefinition, path: &[&str], request: Request) -> Result<Arguments, HttpError> {
         let names = || definition.statements.iter().flat_map(|statement| &statement.parameters);
         let wants = |name: &str| names().any(|known| known == name);
-        let refused = |what: String| {
+        let parameter_error = |message: String| {
             let mut known: Vec<&str> = names().map(String::as_str).collect();
             known.sort_unstable();
             known.dedup();
-            Error::new(ErrorKind::UndefinedParameter, what).hint(format!("Parameters: {}.", known.join(", ")))
+            Error::new(ErrorKind::UndefinedParameter, message).hint(format!("Parameters: {}.", known.join(", ")))
         };
         let mut texts: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let Query(query) = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).map_err(|e| {
@@ -164,11 +170,11 @@ impl Arguments {
         })?;
         for (name, text) in query {
             if !wants(&name) || definition.is_body(&name) {
-                return Err(refused(format!("unrecognized parameter \"{name}\"")).into());
+                return Err(parameter_error(format!("unrecognized parameter \"{name}\"")).into());
             }
             texts.entry(name).or_default().push(text);
         }
-        for (name, text) in definition.fits(path).into_iter().flatten() {
+        for (name, text) in definition.match_path(path).into_iter().flatten() {
             texts.insert(name.to_owned(), vec![text.to_owned()]);
         }
         let mut arguments = Arguments { texts, fields: BTreeMap::new(), body: None };
@@ -186,29 +192,31 @@ impl Arguments {
                 .map_err(|_| Error::new(ErrorKind::InvalidText, "request body must be a JSON object"))?;
         }
         if let Some(name) = arguments.fields.keys().find(|name| !takes_whole && !wants(name)) {
-            return Err(refused(format!("unrecognized parameter \"{name}\"")).into());
+            return Err(parameter_error(format!("unrecognized parameter \"{name}\"")).into());
         }
         arguments.body = Some(body);
         Ok(arguments)
     }
 
     /// Returns the value of a parameter. The path and query string take precedence over the body.
-    fn value(&self, name: &str) -> Given {
+    fn value(&self, name: &str) -> RawParam {
         match (self.texts.get(name), self.fields.get(name)) {
-            (Some(texts), _) => Given::Texts(texts.clone()),
-            (None, Some(field)) => Given::Document(field.clone()),
-            (None, None) => {
-                self.body.clone().filter(|_| name == EndpointDefinition::BODY).map_or(Given::Nothing, Given::Document)
-            }
+            (Some(texts), _) => RawParam::UrlValues(texts.clone()),
+            (None, Some(field)) => RawParam::Document(field.clone()),
+            (None, None) => self
+                .body
+                .clone()
+                .filter(|_| name == EndpointDefinition::BODY)
+                .map_or(RawParam::Missing, RawParam::Document),
         }
     }
 }
 
-fn respond(definition: &EndpointDefinition, answer: &QueryAnswer) -> Response {
+fn respond(definition: &EndpointDefinition, result: &QueryAnswer) -> Response {
     let wanted = definition.status.and_then(|status| StatusCode::from_u16(status).ok());
-    let rows = answer.data.get();
+    let rows = result.data.get();
     let json = match definition.returns {
-        _ if answer.columns.is_empty() => {
+        _ if result.columns.is_empty() => {
             return (wanted.unwrap_or(StatusCode::NO_CONTENT), Body::empty()).into_response();
         }
         Returns::Row => &rows[1..rows.len() - 1],
@@ -223,15 +231,16 @@ pub(super) async fn describe(
     State(endpoints): State<Arc<Endpoints>>,
     Extension(client): Extension<Client>,
     request: Request,
-) -> Result<Json<serde_json::Value>, Failure> {
-    let mut described = serde_json::to_value(&endpoints.description)
+) -> Result<Json<serde_json::Value>, HttpError> {
+    let mut document = serde_json::to_value(&endpoints.openapi)
         .map_err(|e| Error::internal(format!("could not serialize the OpenAPI document: {e}")))?;
     if !endpoints.access.is_open() {
-        return Ok(Json(described));
+        return Ok(Json(document));
     }
     let database = endpoints.access.open().await?;
-    let Ok(user) = endpoints.queries.guard.user(&*database, client, request.headers(), request.uri()).await else {
-        return Ok(Json(described));
+    let Ok(user) = endpoints.queries.authenticator.user(&*database, client, request.headers(), request.uri()).await
+    else {
+        return Ok(Json(document));
     };
     let catalog = database.catalog();
     for endpoint in catalog.endpoints.values() {
@@ -240,24 +249,28 @@ pub(super) async fn describe(
         }
         let startup = endpoints.queries.startup(user.clone(), Some(catalog.owner_of(endpoint.id).to_owned()));
         // If the statements no longer prepare after a schema change, describe the parameters without types.
-        let types = types(&*database, startup, &endpoint.definition).await.unwrap_or_default();
+        let types = infer_types(&*database, startup, &endpoint.definition).await.unwrap_or_default();
         let definition = &endpoint.definition;
-        described["paths"][&definition.path][definition.method.name().to_ascii_lowercase()] =
+        document["paths"][&definition.path][definition.method.name().to_ascii_lowercase()] =
             operation(definition, &types);
     }
-    Ok(Json(described))
+    Ok(Json(document))
 }
 
 /// The types of an endpoint's parameters and result columns.
 #[derive(Default)]
-struct Types {
+struct EndpointTypes {
     parameters: BTreeMap<String, SqlType>,
     columns: Vec<(String, SqlType)>,
 }
 
-async fn types(database: &dyn Database, startup: Startup, definition: &EndpointDefinition) -> Result<Types, Error> {
+async fn infer_types(
+    database: &dyn Database,
+    startup: Startup,
+    definition: &EndpointDefinition,
+) -> Result<EndpointTypes, Error> {
     let mut session = database.connect(startup).await?;
-    let mut types = Types::default();
+    let mut types = EndpointTypes::default();
     for statement in &definition.statements {
         let declared: Vec<_> = statement.parameters.iter().map(|name| definition.type_of(name)).collect();
         for parsed in session.parse(&statement.sql)? {
@@ -271,7 +284,7 @@ async fn types(database: &dyn Database, startup: Startup, definition: &EndpointD
 }
 
 /// Builds the OpenAPI operation object for an endpoint.
-fn operation(definition: &EndpointDefinition, types: &Types) -> serde_json::Value {
+fn operation(definition: &EndpointDefinition, types: &EndpointTypes) -> serde_json::Value {
     let schema = |name: &str| types.parameters.get(name).map_or_else(|| json!({}), schema);
     let in_path: Vec<&str> = definition.path_parameters().collect();
     let mut others: Vec<&str> =
@@ -287,7 +300,7 @@ fn operation(definition: &EndpointDefinition, types: &Types) -> serde_json::Valu
         types.columns.iter().map(|(name, ty)| (name.clone(), self::schema(ty))).collect();
     let row = json!({ "type": "object", "properties": columns });
     let rows = if definition.returns == Returns::Row { row } else { json!({ "type": "array", "items": row }) };
-    let (status, answer) = if types.columns.is_empty() {
+    let (status, result) = if types.columns.is_empty() {
         (definition.status.unwrap_or(204), json!({ "description": "Done" }))
     } else {
         let content = match definition.returns {
@@ -301,7 +314,7 @@ fn operation(definition: &EndpointDefinition, types: &Types) -> serde_json::Valu
         "content": { "application/json": { "schema": { "$ref": "#/components/schemas/ErrorAnswer" } } }
     });
     let mut operation = json!({
-        "responses": { status.to_string(): answer, "default": error },
+        "responses": { status.to_string(): result, "default": error },
         "security": [{}, { "basic": [] }, { "bearer": [] }]
     });
     if definition.method == Method::Get {

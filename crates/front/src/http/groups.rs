@@ -4,7 +4,7 @@
 //! no series.
 
 use super::process::Process;
-use super::{Failure, body, json};
+use super::{HttpError, body, json};
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::group::{GroupElection, GroupInfo, MemberInfo, Role};
 use axum::Json;
@@ -29,7 +29,10 @@ pub(super) struct Groups {
 
 impl Groups {
     pub(super) fn new(groups: Vec<GroupInfo>) -> Groups {
-        Groups { first: groups.first().map(Primary::of), groups: groups.into_iter().map(GroupStatus::from).collect() }
+        Groups {
+            first: groups.first().map(Primary::from_group),
+            groups: groups.into_iter().map(GroupStatus::from).collect(),
+        }
     }
 }
 
@@ -48,7 +51,7 @@ struct Primary {
 }
 
 impl Primary {
-    fn of(group: &GroupInfo) -> Primary {
+    fn from_group(group: &GroupInfo) -> Primary {
         let leads = |name: &&String| group.leader.as_ref() == Some(*name);
         let names = || group.members.iter().map(|member| &member.name);
         Primary {
@@ -88,10 +91,10 @@ struct GroupStatus {
 impl From<GroupInfo> for GroupStatus {
     fn from(group: GroupInfo) -> Self {
         GroupStatus {
-            members: group.members.iter().map(MemberStatus::of).collect(),
+            members: group.members.iter().map(MemberStatus::from_member).collect(),
             name: group.name,
             leader: group.leader,
-            leader_since: group.leader_since.map(json::moment),
+            leader_since: group.leader_since.map(json::format_timestamp),
             elections: group.elections,
             quorum: group.quorum,
             quorum_size: group.commit_quorum,
@@ -123,7 +126,7 @@ struct MemberStatus {
 }
 
 impl MemberStatus {
-    fn of(member: &MemberInfo) -> MemberStatus {
+    fn from_member(member: &MemberInfo) -> MemberStatus {
         MemberStatus {
             name: member.name.clone(),
             role: member.role.name(),
@@ -156,10 +159,10 @@ struct Membership {
 
 impl MemberMetrics {
     /// Collects the metrics of the site `name`. Returns `None` if it is not in any group.
-    pub(super) fn of(name: &str, groups: &[GroupInfo]) -> Option<MemberMetrics> {
+    pub(super) fn for_site(name: &str, groups: &[GroupInfo]) -> Option<MemberMetrics> {
         let membership = |group: &GroupInfo| {
             let member = group.members.iter().find(|member| member.name == name)?;
-            Some(Membership { group: group.name.clone(), member: MemberStatus::of(member) })
+            Some(Membership { group: group.name.clone(), member: MemberStatus::from_member(member) })
         };
         let groups: Vec<Membership> = groups.iter().filter_map(membership).collect();
         (!groups.is_empty()).then(|| MemberMetrics { member: name.to_owned(), groups })
@@ -170,7 +173,7 @@ impl MemberMetrics {
 ///
 /// # Errors
 /// 404 if the named group does not exist. Without a name, 409 if there are no groups and 400 if there are several.
-pub(super) async fn choose(process: &dyn Process, name: Option<&str>) -> Result<GroupInfo, Failure> {
+pub(super) async fn resolve_group(process: &dyn Process, name: Option<&str>) -> Result<GroupInfo, HttpError> {
     let mut groups = process.groups().await;
     let found = match name {
         Some(name) => groups.iter().position(|group| group.name == name),
@@ -187,7 +190,7 @@ pub(super) async fn choose(process: &dyn Process, name: Option<&str>) -> Result<
     Err(match name {
         Some(name) => {
             let error = Error::new(ErrorKind::UndefinedObject, format!("replica group \"{name}\" does not exist"));
-            Failure::with_status(StatusCode::NOT_FOUND, error.hint(hint))
+            HttpError::with_status(StatusCode::NOT_FOUND, error.hint(hint))
         }
         None if names.is_empty() => {
             Error::new(ErrorKind::NotInPrerequisiteState, "no replica groups exist").hint(hint).into()
@@ -284,14 +287,14 @@ pub(super) struct QuorumAnswer {
 pub(super) async fn select_quorum(
     State(process): State<Arc<dyn Process>>,
     request: Request,
-) -> Result<Json<QuorumAnswer>, Failure> {
+) -> Result<Json<QuorumAnswer>, HttpError> {
     let QuorumRequest { operation, group } = body::optional(request).await?;
-    let group = choose(&*process, group.as_deref()).await?;
+    let group = resolve_group(&*process, group.as_deref()).await?;
     let mut voters: Vec<&MemberInfo> = group.members.iter().filter(|member| member.role.votes()).collect();
     voters.sort_by_key(|member| (member.latency.unwrap_or(Duration::MAX), member.lag));
-    let quickest = voters.iter().take(group.commit_quorum).map(|member| member.name.clone());
+    let fastest = voters.iter().take(group.commit_quorum).map(|member| member.name.clone());
     let (quorum_size, quorum): (usize, Vec<String>) = match operation {
-        Operation::Write => (group.commit_quorum, quickest.collect()),
+        Operation::Write => (group.commit_quorum, fastest.collect()),
         Operation::Read => (1, group.leader.iter().cloned().collect()),
     };
     if quorum.len() < quorum_size.max(1) {
@@ -301,26 +304,26 @@ pub(super) async fn select_quorum(
         let error = Error::new(ErrorKind::SiteUnavailable, format!("replica group \"{}\" has no quorum", group.name));
         return Err(error.detail(detail).hint("See /status for the state of each member.").into());
     }
-    let candidates = voters.into_iter().map(MemberStatus::of).collect();
+    let candidates = voters.into_iter().map(MemberStatus::from_member).collect();
     Ok(Json(QuorumAnswer { group: group.name, operation, quorum_size, quorum, candidates }))
 }
 
 /// A metric's name, help text and value. The value is `None` while it is unknown.
 pub(super) type Metric<T> = (&'static str, &'static str, fn(&T) -> Option<f64>);
 
-const OF_GROUPS: [Metric<GroupInfo>; 4] = [
+const GROUP_METRICS: [Metric<GroupInfo>; 4] = [
     ("atoll_group_up", "1 if the replica group accepts commits", |g| Some(g.problem.is_none().into())),
     ("atoll_group_spare_members", "Voting members in excess of the commit quorum", |g| {
         let voters = g.members.iter().filter(|member| member.role.votes()).count();
-        is_told(g).then_some(voters as f64 - g.commit_quorum as f64)
+        has_driver_report(g).then_some(voters as f64 - g.commit_quorum as f64)
     }),
     ("atoll_group_elections_total", "Number of times that a leader has taken over", |g| {
-        is_told(g).then_some(g.elections as f64)
+        has_driver_report(g).then_some(g.elections as f64)
     }),
-    ("atoll_group_batches_total", "Committed log batches", |g| is_told(g).then_some(g.committed as f64)),
+    ("atoll_group_batches_total", "Committed log batches", |g| has_driver_report(g).then_some(g.committed as f64)),
 ];
 
-const OF_MEMBERS: [Metric<MemberInfo>; 6] = [
+const MEMBER_METRICS: [Metric<MemberInfo>; 6] = [
     ("atoll_member_up", "1 if the member responds and is usable", |m| {
         Some((m.role != Role::Down && !m.is_stuck()).into())
     }),
@@ -335,7 +338,7 @@ const OF_MEMBERS: [Metric<MemberInfo>; 6] = [
 
 /// Returns true if the group's driver has reported its state. Otherwise the series are omitted, because members would
 /// appear to be down and counters would appear to reset.
-fn is_told(group: &GroupInfo) -> bool {
+fn has_driver_report(group: &GroupInfo) -> bool {
     group.epoch != 0
 }
 
@@ -343,21 +346,21 @@ fn is_told(group: &GroupInfo) -> bool {
 /// group or member leaves none behind.
 pub(super) fn write_metrics(groups: &[GroupInfo], out: &mut String) {
     let mut members = vec![];
-    for group in groups.iter().filter(|group| is_told(group)) {
+    for group in groups.iter().filter(|group| has_driver_report(group)) {
         let labels = |member: &MemberInfo| format!("{},{}", label("group", &group.name), label("member", &member.name));
         members.extend(group.members.iter().map(|member| (labels(member), member)));
     }
     let groups: Vec<_> = groups.iter().map(|group| (label("group", &group.name), group)).collect();
-    write_series(&OF_GROUPS, &groups, out);
-    write_series(&OF_MEMBERS, &members, out);
+    write_series(&GROUP_METRICS, &groups, out);
+    write_series(&MEMBER_METRICS, &members, out);
 }
 
 pub(super) fn write_series<T>(metrics: &[Metric<T>], all: &[(String, &T)], out: &mut String) {
-    for (name, help, figure) in metrics.iter().filter(|_| !all.is_empty()) {
+    for (name, help, value_of) in metrics.iter().filter(|_| !all.is_empty()) {
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         // Writing to a string does not fail.
         let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
-        for (labels, value) in all.iter().filter_map(|(labels, one)| Some((labels, figure(one)?))) {
+        for (labels, value) in all.iter().filter_map(|(labels, one)| Some((labels, value_of(one)?))) {
             let _ = writeln!(out, "{name}{{{labels}}} {value}");
         }
     }

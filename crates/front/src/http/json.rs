@@ -51,7 +51,7 @@ pub(super) fn write(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>
 }
 
 /// Formats microseconds since the Unix epoch as an ISO 8601 timestamp.
-pub(super) fn moment(micros: i64) -> String {
+pub(super) fn format_timestamp(micros: i64) -> String {
     let mut quoted = Vec::new();
     write(&SqlType::TimestampTz(None), Cell::Timestamp(micros), &Zone::UTC, &mut quoted);
     String::from_utf8_lossy(&quoted).trim_matches('"').to_owned()
@@ -71,31 +71,31 @@ pub(super) fn write_string(text: &str, out: &mut Vec<u8>) {
 }
 
 /// A parameter value from a request, before conversion to its SQL type.
-pub(super) enum Given {
+pub(super) enum RawParam {
     /// A JSON value. A string is parsed as PostgreSQL text input, whatever the target type.
-    Text(Box<RawValue>),
+    Json(Box<RawValue>),
     /// A JSON value. For `json` and `jsonb` it is used as is, so a string remains a JSON string.
     Document(Box<RawValue>),
     /// One or more values from the URL. Several values form an array.
-    Texts(Vec<String>),
+    UrlValues(Vec<String>),
     /// The parameter was omitted, and is NULL.
-    Nothing,
+    Missing,
 }
 
-impl Given {
+impl RawParam {
     /// Converts the value to the type `ty`, interpreting timestamps in `zone`.
     ///
     /// # Errors
     /// 22P02, or another parse error of the type.
     pub(super) fn value(&self, ty: &SqlType, zone: &Zone) -> Result<Value> {
         match self {
-            Given::Text(json) => parameter(ty, json, zone),
-            Given::Document(json) if matches!(ty, SqlType::Json | SqlType::Jsonb) && json.get() != "null" => {
+            RawParam::Json(json) => parameter(ty, json, zone),
+            RawParam::Document(json) if matches!(ty, SqlType::Json | SqlType::Jsonb) && json.get() != "null" => {
                 text::parse(ty, json.get())
             }
-            Given::Document(json) => parameter(ty, json, zone),
-            Given::Nothing => Ok(Value::Null),
-            Given::Texts(texts) => match (ty, texts.as_slice()) {
+            RawParam::Document(json) => parameter(ty, json, zone),
+            RawParam::Missing => Ok(Value::Null),
+            RawParam::UrlValues(texts) => match (ty, texts.as_slice()) {
                 // A single value that is not an array literal becomes a one-element array.
                 (SqlType::Array(item), [one]) if !one.starts_with('{') => {
                     Ok(Value::Array(vec![text::parse_parameter(item, one, zone)?]))
@@ -115,18 +115,18 @@ impl Given {
 
 /// Converts JSON to a value of type `ty` without losing precision.
 fn parameter(ty: &SqlType, json: &RawValue, zone: &Zone) -> Result<Value> {
-    let unreadable = |e: serde_json::Error| Error::new(ErrorKind::InvalidText, format!("invalid JSON: {e}"));
+    let invalid_json = |e: serde_json::Error| Error::new(ErrorKind::InvalidText, format!("invalid JSON: {e}"));
     let written = json.get();
     match (ty, written.as_bytes().first()) {
         (_, Some(b'n')) => Ok(Value::Null),
         (SqlType::Array(item), Some(b'[')) => {
-            let items: Vec<Box<RawValue>> = serde_json::from_str(written).map_err(unreadable)?;
+            let items: Vec<Box<RawValue>> = serde_json::from_str(written).map_err(invalid_json)?;
             let mut budget = TextBudget::default();
             let items = items.iter().map(|json| budget.admit(parameter(item, json, zone)?));
             Ok(Value::Array(items.collect::<Result<_>>()?))
         }
         (_, Some(b'"')) => {
-            let text: String = serde_json::from_str(written).map_err(unreadable)?;
+            let text: String = serde_json::from_str(written).map_err(invalid_json)?;
             text::parse_parameter(ty, &text, zone)
         }
         (SqlType::Json | SqlType::Jsonb, _) => text::parse(ty, written),
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_json() {
+    fn encodes_values_as_json() {
         for (ty, value, want) in [
             (SqlType::Int8, Value::Int8(i64::MAX), "9223372036854775807"),
             (SqlType::Numeric(Some((10, 2))), Value::Numeric(-1250, 2), "-12.50"),
@@ -169,9 +169,9 @@ mod tests {
     }
 
     #[test]
-    fn parameters_are_read_by_type() {
+    fn parses_parameters_by_type() {
         let raw = |json: &str| RawValue::from_string(json.to_owned()).expect("valid JSON");
-        let read = |ty: &SqlType, json: &str| Given::Text(raw(json)).value(ty, &Zone::UTC).ok();
+        let read = |ty: &SqlType, json: &str| RawParam::Json(raw(json)).value(ty, &Zone::UTC).ok();
         let array = SqlType::Array(Box::new(SqlType::Int4));
         let text = |text: &str| Some(Value::Text(text.into()));
         assert_eq!(read(&SqlType::Int4, "5"), Some(Value::Int4(5)));
@@ -187,13 +187,13 @@ mod tests {
         assert_eq!(read(&exact, "0.12345678901234567890"), digits, "no digit is lost");
 
         // In a document, a string stays a JSON string for `jsonb`.
-        let field = |ty: &SqlType, json: &str| Given::Document(raw(json)).value(ty, &Zone::UTC).ok();
+        let field = |ty: &SqlType, json: &str| RawParam::Document(raw(json)).value(ty, &Zone::UTC).ok();
         assert_eq!(field(&SqlType::Jsonb, "\"x\""), text("\"x\""));
         assert_eq!(field(&SqlType::Text, "\"x\""), text("x"));
         assert_eq!(field(&SqlType::Jsonb, "null"), Some(Value::Null));
 
         let url = |ty: &SqlType, texts: &[&str]| {
-            Given::Texts(texts.iter().map(|text| (*text).to_owned()).collect()).value(ty, &Zone::UTC).ok()
+            RawParam::UrlValues(texts.iter().map(|text| (*text).to_owned()).collect()).value(ty, &Zone::UTC).ok()
         };
         assert_eq!(url(&array, &["1", "2"]), Some(Value::Array(vec![Value::Int4(1), Value::Int4(2)])));
         assert_eq!(url(&array, &["1"]), Some(Value::Array(vec![Value::Int4(1)])));

@@ -8,20 +8,20 @@ mod auth;
 mod blobs;
 mod body;
 mod built_in;
-mod carried;
 mod cluster;
 mod console;
 mod consumers;
 mod cors;
 mod data;
 mod endpoints;
-mod entry;
 mod groups;
+mod idempotency;
 mod json;
-mod measure;
-mod once;
+mod middleware;
 mod process;
 mod query;
+mod request_metrics;
+mod session_context;
 mod tables;
 mod token;
 mod trace;
@@ -33,25 +33,25 @@ pub use tables::TableMetrics;
 use crate::access::Access;
 use crate::client::Client;
 use crate::config::{FrontConfig, Tls};
-use crate::entrance::Entrance;
-use crate::metrics::{Open, StatementMetrics};
+use crate::listener::ClientListener;
+use crate::metrics::{GaugeGuard, StatementMetrics};
 use atoll_model::{Error, ErrorKind};
-use auth::Guard;
+use auth::Authenticator;
 use axum::extract::{DefaultBodyLimit, FromRef, State};
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post};
 use axum::{Extension, Json, Router};
-use cluster::Elections;
+use cluster::ElectionHandlerState;
 use endpoints::Endpoints;
-use entry::Observers;
 use groups::Groups;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use metrics::gauge;
 use metrics_exporter_prometheus::PrometheusHandle;
-use query::Queries;
+use middleware::MonitoringAuth;
+use query::QueryRunner;
 use serde::Serialize;
 use std::future::Future;
 use std::net::SocketAddr;
@@ -72,9 +72,9 @@ use utoipa::{Modify, OpenApi, ToSchema};
 pub(crate) const FIRST_PROCESS_ID: i32 = 1 << 30;
 
 /// Timeout for a TLS handshake, and for reading the request headers.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of the request line and headers, in bytes.
-const MAX_HEAD: usize = 32 << 10;
+const MAX_HEADER_BYTES: usize = 32 << 10;
 
 /// The error response for a failed statement or request.
 #[derive(Serialize, ToSchema)]
@@ -101,20 +101,20 @@ struct ErrorAnswer {
 }
 
 /// An error and the HTTP status to send it with.
-struct Failure {
+struct HttpError {
     status: StatusCode,
     error: Error,
 }
 
-impl Failure {
+impl HttpError {
     fn with_status(status: StatusCode, error: Error) -> Self {
-        Failure { status, error }
+        HttpError { status, error }
     }
 }
 
-impl From<Error> for Failure {
+impl From<Error> for HttpError {
     fn from(error: Error) -> Self {
-        Failure { status: status_of(error.kind()), error }
+        HttpError { status: status_of(error.kind()), error }
     }
 }
 
@@ -133,10 +133,10 @@ fn status_of(kind: ErrorKind) -> StatusCode {
     }
 }
 
-impl IntoResponse for Failure {
+impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
-        let Failure { status, error } = self;
-        let answer = ErrorAnswer {
+        let HttpError { status, error } = self;
+        let body = ErrorAnswer {
             success: false,
             message: error.message().to_string(),
             sqlstate: error.kind().sqlstate(),
@@ -145,7 +145,7 @@ impl IntoResponse for Failure {
             hint: error.hint_text().map(str::to_string),
             position: error.position_in_statement(),
         };
-        let mut response = (status, Json(answer)).into_response();
+        let mut response = (status, Json(body)).into_response();
         if status == StatusCode::UNAUTHORIZED {
             let challenge = header::HeaderValue::from_static("Basic realm=\"atoll\", charset=\"UTF-8\"");
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
@@ -155,15 +155,15 @@ impl IntoResponse for Failure {
 }
 
 #[derive(Clone)]
-struct Observed {
+struct MonitoringState {
     access: Access,
     process: Arc<dyn Process>,
     metrics: Option<PrometheusHandle>,
 }
 
-impl FromRef<Observed> for Arc<dyn Process> {
-    fn from_ref(observed: &Observed) -> Self {
-        observed.process.clone()
+impl FromRef<MonitoringState> for Arc<dyn Process> {
+    fn from_ref(state: &MonitoringState) -> Self {
+        state.process.clone()
     }
 }
 
@@ -195,19 +195,19 @@ async fn health() -> Json<serde_json::Value> {
     (status = 200, description = "The server is ready", body = Object),
     (status = 503, description = "The server is not ready; the body gives the reason", body = ErrorAnswer)
 ))]
-async fn ready(State(access): State<Access>) -> Result<Json<serde_json::Value>, Failure> {
+async fn ready(State(access): State<Access>) -> Result<Json<serde_json::Value>, HttpError> {
     access.check()?;
     Ok(Json(serde_json::json!({ "status": "ok" })))
 }
 
 /// Returns metrics in the Prometheus text format.
 #[utoipa::path(get, path = "/metrics", responses((status = 200, description = "Counters", body = String, content_type = "text/plain")))]
-async fn metrics_text(State(observed): State<Observed>) -> impl IntoResponse {
-    let mut text = observed.metrics.as_ref().map(PrometheusHandle::render).unwrap_or_default();
-    cluster::write_gauges(&observed.process.nodes(), &mut text);
-    tables::write_metrics(&observed.process.tables(), &mut text);
-    groups::write_metrics(&observed.process.groups().await, &mut text);
-    if let Some(database) = observed.access.current() {
+async fn metrics_text(State(state): State<MonitoringState>) -> impl IntoResponse {
+    let mut text = state.metrics.as_ref().map(PrometheusHandle::render).unwrap_or_default();
+    cluster::write_gauges(&state.process.nodes(), &mut text);
+    tables::write_metrics(&state.process.tables(), &mut text);
+    groups::write_metrics(&state.process.groups().await, &mut text);
+    if let Some(database) = state.access.current() {
         consumers::write_metrics(&database.consumer_metrics(), &mut text);
     }
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
@@ -245,13 +245,13 @@ async fn metrics_text(State(observed): State<Observed>) -> impl IntoResponse {
         actions::rebalance
     ),
     components(schemas(blobs::BlobAnswer, query::QueryRequest, query::QueryAnswer, query::AnswerColumn, ErrorAnswer)),
-    modifiers(&Authentication)
+    modifiers(&SecuritySchemes)
 )]
-struct Description;
+struct ApiDoc;
 
-struct Authentication;
+struct SecuritySchemes;
 
-impl Modify for Authentication {
+impl Modify for SecuritySchemes {
     fn modify(&self, openapi: &mut utoipa::openapi::OpenApi) {
         let components = openapi.components.get_or_insert_default();
         for (name, scheme) in [("basic", HttpAuthScheme::Basic), ("bearer", HttpAuthScheme::Bearer)] {
@@ -260,16 +260,16 @@ impl Modify for Authentication {
     }
 }
 
-async fn not_found(uri: Uri) -> Failure {
+async fn not_found(uri: Uri) -> HttpError {
     let error = Error::new(ErrorKind::UndefinedObject, format!("path \"{}\" does not exist", uri.path()))
         .hint("See /openapi.json for the available paths.");
-    Failure::with_status(StatusCode::NOT_FOUND, error)
+    HttpError::with_status(StatusCode::NOT_FOUND, error)
 }
 
-async fn not_allowed(method: Method, uri: Uri) -> Failure {
+async fn not_allowed(method: Method, uri: Uri) -> HttpError {
     let error = Error::unsupported(format!("path \"{}\" does not support method {method}", uri.path()))
         .hint("See /openapi.json for the methods that each path supports.");
-    Failure::with_status(StatusCode::METHOD_NOT_ALLOWED, error)
+    HttpError::with_status(StatusCode::METHOD_NOT_ALLOWED, error)
 }
 
 fn router(
@@ -279,27 +279,33 @@ fn router(
     process: Arc<dyn Process>,
     metrics: Option<PrometheusHandle>,
 ) -> Router {
-    let guard = Arc::new(Guard::new(config.default_user.clone(), secret));
-    let queries = Arc::new(Queries {
-        guard: guard.clone(),
+    let guard = Arc::new(Authenticator::new(config.default_user.clone(), secret));
+    let queries = Arc::new(QueryRunner {
+        authenticator: guard.clone(),
         limits: config.limits.clone(),
         metrics: StatementMetrics::new("http"),
         database_name: config.database.clone(),
         tracer: Tracer::new(process.clone()),
     });
-    let elections =
-        Arc::new(Elections { guard: guard.clone(), database_name: config.database.clone(), process: process.clone() });
+    let elections = Arc::new(ElectionHandlerState {
+        guard: guard.clone(),
+        database_name: config.database.clone(),
+        process: process.clone(),
+    });
     let tokens = post(token::issue).with_state(guard.clone());
-    let observers = from_fn_with_state(Arc::new(Observers { guard, access: access.clone() }), entry::observers);
+    let observers = from_fn_with_state(
+        Arc::new(MonitoringAuth { guard, access: access.clone() }),
+        middleware::authenticate_monitoring,
+    );
     let readiness = get(ready).with_state(access.clone());
-    let with_database = from_fn_with_state(access.clone(), entry::with_database);
-    let description = Description::openapi();
-    let endpoints = Arc::new(Endpoints { queries: queries.clone(), access: access.clone(), description });
+    let with_database = from_fn_with_state(access.clone(), middleware::with_database);
+    let openapi = ApiDoc::openapi();
+    let endpoints = Arc::new(Endpoints { queries: queries.clone(), access: access.clone(), openapi });
     let application: Router = Router::new()
         .route("/blobs", post(blobs::add).with_state(queries.clone()).route_layer(with_database.clone()))
         .route("/blobs/{id}", get(blobs::get).with_state(queries.clone()).route_layer(with_database.clone()))
         .route("/tokens", tokens.route_layer(with_database.clone()))
-        .route("/", any(endpoints::call).with_state(endpoints.clone()).layer(from_fn(console::lead_browsers)))
+        .route("/", any(endpoints::call).with_state(endpoints.clone()).layer(from_fn(console::redirect_browsers)))
         .route("/health", get(health))
         .route("/ready", readiness)
         .route("/openapi.json", get(endpoints::describe).with_state(endpoints.clone()))
@@ -313,7 +319,7 @@ fn router(
         .route("/select-quorum", post(groups::select_quorum))
         .route("/timestamp", get(cluster::timestamp).post(cluster::timestamps))
         .route_layer(observers)
-        .with_state(Observed { access, process, metrics })
+        .with_state(MonitoringState { access, process, metrics })
         .route("/query", post(query::query).with_state(queries).route_layer(with_database.clone()))
         .route("/elect-leader", post(cluster::elect).with_state(elections).route_layer(with_database))
         .route("/console", get(console::file))
@@ -323,7 +329,7 @@ fn router(
         .merge(cors::allow(application, &config.cors_origins))
         .layer(DefaultBodyLimit::max(config.limits.max_http_body_bytes))
         .layer(Extension(body::MaxBytes(config.limits.max_http_body_bytes)))
-        .layer(from_fn(measure::measured))
+        .layer(from_fn(request_metrics::record_request_metrics))
 }
 
 /// State shared by all HTTP connections.
@@ -332,7 +338,7 @@ pub(crate) struct Server {
     tls: Option<Arc<rustls::ServerConfig>>,
     grace: Duration,
     /// Limits the number of open connections. Each holds one permit.
-    places: Arc<Semaphore>,
+    connection_permits: Arc<Semaphore>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
     /// Aborts the remaining connections when the shutdown grace period expires.
@@ -352,7 +358,7 @@ impl Server {
             router: router(config, secret, access, process, metrics),
             tls: config.tls.as_ref().map(|Tls { http, .. }| http.clone()),
             grace: config.limits.shutdown_grace,
-            places: Arc::new(Semaphore::new(config.limits.max_http_connections)),
+            connection_permits: Arc::new(Semaphore::new(config.limits.max_http_connections)),
             tasks: TaskTracker::new(),
             shutdown,
             abort: CancellationToken::new(),
@@ -363,14 +369,14 @@ impl Server {
     ///
     /// # Errors
     /// `TooManyConnections` if the connection limit has been reached.
-    fn admit(&self, serving: impl Future<Output = ()> + Send + 'static) -> Result<(), Error> {
-        let permit = self.places.clone().try_acquire_owned().map_err(|_| {
+    fn spawn_connection(&self, serving: impl Future<Output = ()> + Send + 'static) -> Result<(), Error> {
+        let permit = self.connection_permits.clone().try_acquire_owned().map_err(|_| {
             metrics::counter!("atoll_connections_refused_total", "reason" => "too_many_http").increment(1);
             Error::new(ErrorKind::TooManyConnections, "too many HTTP connections")
         })?;
         let abort = self.abort.clone();
         self.tasks.spawn(async move {
-            let _open = Open::new(gauge!("atoll_connections", "entrance" => "http"));
+            let _open = GaugeGuard::new(gauge!("atoll_connections", "entrance" => "http"));
             tokio::select! {
                 biased;
                 () = serving => {}
@@ -381,22 +387,23 @@ impl Server {
         Ok(())
     }
 
-    async fn connection(&self, socket: TcpStream, address: SocketAddr) {
+    async fn handle_connection(&self, socket: TcpStream, address: SocketAddr) {
         let _ = socket.set_nodelay(true);
         let client = Client { address, tls: self.tls.is_some() };
         match self.tls.clone() {
-            None => self.requests(socket, client).await,
+            None => self.serve_requests(socket, client).await,
             Some(tls) => {
-                if let Ok(Ok(stream)) = tokio::time::timeout(HEAD_TIMEOUT, TlsAcceptor::from(tls).accept(socket)).await
+                if let Ok(Ok(stream)) =
+                    tokio::time::timeout(HEADER_TIMEOUT, TlsAcceptor::from(tls).accept(socket)).await
                 {
-                    self.requests(stream, client).await;
+                    self.serve_requests(stream, client).await;
                 }
             }
         }
     }
 
     /// Serves HTTP requests on `stream` until the connection closes.
-    async fn requests<S>(&self, stream: S, client: Client)
+    async fn serve_requests<S>(&self, stream: S, client: Client)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -407,32 +414,32 @@ impl Server {
         });
         let connection = hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_TIMEOUT)
-            .max_buf_size(MAX_HEAD)
+            .header_read_timeout(HEADER_TIMEOUT)
+            .max_buf_size(MAX_HEADER_BYTES)
             .serve_connection(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection);
-        let ended = tokio::select! {
+        let result = tokio::select! {
             biased;
             () = self.shutdown.cancelled() => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
-            ended = connection.as_mut() => ended,
+            result = connection.as_mut() => result,
         };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             tracing::debug!(?client, %error, "HTTP connection failed");
         }
     }
 }
 
 /// Serves HTTP until shutdown.
-pub(crate) async fn serve(entrance: Entrance, server: Arc<Server>) {
+pub(crate) async fn serve(listener: ClientListener, server: Arc<Server>) {
     let client = |socket, address| {
         let shared = server.clone();
         // A connection over the limit is closed immediately.
-        let _ = server.admit(async move { shared.connection(socket, address).await });
+        let _ = server.spawn_connection(async move { shared.handle_connection(socket, address).await });
     };
-    entrance.admit(client).await;
+    listener.accept_until_shutdown(client).await;
     server.tasks.close();
     if tokio::time::timeout(server.grace, server.tasks.wait()).await.is_err() {
         tracing::warn!("aborting HTTP requests that are still running after the shutdown grace period");

@@ -34,7 +34,7 @@ pub trait Process: Send + Sync {
     /// `CoordinatorChanged`.
     async fn elect(&self, policy: Option<&str>) -> Result<Election> {
         let _ = policy;
-        Err(alone("elect a coordinator"))
+        Err(standalone_error("elect a coordinator"))
     }
 
     /// Returns the replica groups after at most a short wait. A group whose driver does not respond reports that as its
@@ -59,7 +59,7 @@ pub trait Process: Send + Sync {
     /// respond.
     async fn timestamps(&self, count: u16) -> Result<Vec<Timestamp>> {
         let _ = count;
-        Err(alone("allocate timestamps"))
+        Err(standalone_error("allocate timestamps"))
     }
 
     /// Allocates one timestamp for a write. Returns `None` on failure, and the write proceeds without one.
@@ -68,8 +68,8 @@ pub trait Process: Send + Sync {
     }
 }
 
-fn alone(so: &str) -> Error {
-    Error::new(ErrorKind::NotInPrerequisiteState, format!("cannot {so} on a standalone server"))
+fn standalone_error(action: &str) -> Error {
+    Error::new(ErrorKind::NotInPrerequisiteState, format!("cannot {action} on a standalone server"))
         .hint("Start the server with --node-id to run it as a cluster node.")
 }
 

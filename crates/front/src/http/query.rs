@@ -4,16 +4,16 @@
 //! when its client disconnects or it times out. Its session is dropped only after the engine has finished with it.
 
 use super::FIRST_PROCESS_ID;
-use super::auth::Guard;
-use super::carried::{Achieved, Carried};
-use super::json::{self, Given};
-use super::once::{self, Once};
+use super::auth::Authenticator;
+use super::idempotency::{self, IdempotentRequest};
+use super::json::{self, RawParam};
+use super::session_context::{Achieved, SessionContext};
 use super::trace::{Trace, Tracer};
-use super::{Failure, body};
+use super::{HttpError, body};
 use crate::cells::{Cell, columns_of};
 use crate::client::Client;
 use crate::config::Limits;
-use crate::metrics::{Kind, StatementMetrics};
+use crate::metrics::{StatementKind, StatementMetrics};
 use atoll_model::{Error, ErrorKind, Result, Returns, SqlType, Value, Zone};
 use atoll_ports::session::{Canceller, Database, Execution, ResultColumn, Session, Startup, TransactionStatus};
 use axum::Json;
@@ -30,11 +30,11 @@ use std::time::{Duration, Instant};
 use utoipa::ToSchema;
 
 /// Time to wait for a cancelled statement to stop.
-const CANCEL_TIME: Duration = Duration::from_secs(10);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs SQL for the HTTP handlers, and holds the state that they share.
-pub(super) struct Queries {
-    pub(super) guard: Arc<Guard>,
+pub(super) struct QueryRunner {
+    pub(super) authenticator: Arc<Authenticator>,
     pub(super) limits: Limits,
     pub(super) metrics: StatementMetrics,
     pub(super) database_name: String,
@@ -94,7 +94,7 @@ pub(super) struct QueryAnswer {
 
 impl QueryAnswer {
     /// Creates the response for a retried request from its stored columns and rows.
-    pub(super) fn given_before(columns: Vec<AnswerColumn>, data: Box<RawValue>) -> Self {
+    pub(super) fn replayed(columns: Vec<AnswerColumn>, data: Box<RawValue>) -> Self {
         QueryAnswer {
             success: true,
             message: String::new(),
@@ -159,61 +159,66 @@ pub(super) struct AnswerColumn {
     security((), ("basic" = []), ("bearer" = [])),
 )]
 pub(super) async fn query(
-    State(queries): State<Arc<Queries>>,
+    State(queries): State<Arc<QueryRunner>>,
     Extension(client): Extension<Client>,
     Extension(database): Extension<Arc<dyn Database>>,
     request: Request,
-) -> Result<Response, Failure> {
+) -> Result<Response, HttpError> {
     // Authenticate before reading the body, so that unauthenticated clients cannot make the server buffer large
     // requests.
-    let user = queries.guard.user(&*database, client, request.headers(), request.uri()).await?;
-    let carried = Carried::of(request.headers(), None)?;
-    let key = request.headers().get(once::HEADER).cloned();
+    let user = queries.authenticator.user(&*database, client, request.headers(), request.uri()).await?;
+    let session_context = SessionContext::from_headers(request.headers(), None)?;
+    let key = request.headers().get(idempotency::HEADER).cloned();
     let request: QueryRequest = body::required(request).await?;
-    let once = key.map(|key| {
+    let idempotent = key.map(|key| {
         let params = request.params.iter().map(|param| param.get());
         let parts: Vec<&str> = std::iter::once(request.query.as_str()).chain(params).collect();
-        Once::of(&key, once::QUERY.to_owned(), &user, &parts)
+        IdempotentRequest::new(&key, idempotency::QUERY.to_owned(), &user, &parts)
     });
-    let once = once.transpose()?;
-    let params = request.params.into_iter().map(Given::Text).collect();
-    let step = Step { sql: request.query, declared: vec![], params };
+    let idempotent = idempotent.transpose()?;
+    let params = request.params.into_iter().map(RawParam::Json).collect();
+    let step = SqlStep { sql: request.query, declared: vec![], params };
     let startup = queries.startup(user, None);
-    let terms = Terms { once, is_stamped: true, carried: carried.clone(), ..Terms::default() };
-    let mut answer = queries.clone().ask(&*database, startup, vec![step], terms).await;
-    if let Some(answer) = answer.as_mut().ok().filter(|answer| !answer.trace.is_empty()) {
-        answer.executed_on = Some(queries.tracer.sites(&answer.trace, &database.catalog()).await);
+    let options = ExecutionOptions {
+        idempotency: idempotent,
+        wants_timestamp: true,
+        session_context: session_context.clone(),
+        ..ExecutionOptions::default()
+    };
+    let mut result = queries.clone().execute(&*database, startup, vec![step], options).await;
+    if let Some(result) = result.as_mut().ok().filter(|result| !result.trace.is_empty()) {
+        result.executed_on = Some(queries.tracer.sites(&result.trace, &database.catalog()).await);
     }
-    let is_replayed = answer.as_ref().is_ok_and(|answer| answer.is_repeated);
-    let mut response = carried.onto(answer.map(Json).map_err(Failure::from));
+    let is_replayed = result.as_ref().is_ok_and(|result| result.is_repeated);
+    let mut response = session_context.response_with_clock(result.map(Json).map_err(HttpError::from));
     if is_replayed {
-        response.headers_mut().insert(once::REPLAYED, HeaderValue::from_static("true"));
+        response.headers_mut().insert(idempotency::REPLAYED, HeaderValue::from_static("true"));
     }
     Ok(response)
 }
 
 /// Options for executing a request.
 #[derive(Default)]
-pub(super) struct Terms {
+pub(super) struct ExecutionOptions {
     /// The required shape of the result. The transaction is rolled back if the result does not match.
     pub(super) returns: Option<Returns>,
     /// The idempotency key, if the request has one.
-    pub(super) once: Option<Once>,
+    pub(super) idempotency: Option<IdempotentRequest>,
     /// Whether to include a timestamp in the response if the request writes.
-    pub(super) is_stamped: bool,
+    pub(super) wants_timestamp: bool,
     /// The session state to apply before the request and to capture after it.
-    pub(super) carried: Arc<Carried>,
+    pub(super) session_context: Arc<SessionContext>,
 }
 
 /// SQL text to execute. May have parameters only if it is a single statement.
-pub(super) struct Step {
+pub(super) struct SqlStep {
     pub(super) sql: String,
     /// The declared parameter types. `None` means that the type is inferred.
     pub(super) declared: Vec<Option<SqlType>>,
-    pub(super) params: Vec<Given>,
+    pub(super) params: Vec<RawParam>,
 }
 
-impl Queries {
+impl QueryRunner {
     /// Builds the session startup parameters for `user`. If `role` is set, the session runs with its privileges.
     pub(super) fn startup(&self, user: String, role: Option<String>) -> Startup {
         static REQUESTS: AtomicI32 = AtomicI32::new(0);
@@ -230,12 +235,12 @@ impl Queries {
     ///
     /// # Errors
     /// Any statement's error, or `QueryCanceled` on timeout.
-    pub(super) async fn ask(
+    pub(super) async fn execute(
         self: Arc<Self>,
         database: &dyn Database,
         startup: Startup,
-        steps: Vec<Step>,
-        terms: Terms,
+        steps: Vec<SqlStep>,
+        options: ExecutionOptions,
     ) -> Result<QueryAnswer> {
         let session = database.connect(startup).await?;
         let canceller = session.canceller();
@@ -244,13 +249,13 @@ impl Queries {
         let http_timeout = self.limits.http_timeout;
         // Run in a separate task. This future is dropped if the client disconnects, and the engine's future must not be
         // dropped mid-statement.
-        let mut work = tokio::spawn(run(self, session, canceller, steps, terms));
-        let answer = tokio::select! {
+        let mut work = tokio::spawn(run(self, session, canceller, steps, options));
+        let result = tokio::select! {
             biased;
             done = &mut work => done,
             () = tokio::time::sleep(http_timeout) => {
                 cancel.0.cancel();
-                match tokio::time::timeout(CANCEL_TIME, &mut work).await {
+                match tokio::time::timeout(CANCEL_TIMEOUT, &mut work).await {
                     Ok(done) => done,
                     Err(_) => {
                         work.abort();
@@ -260,7 +265,7 @@ impl Queries {
                 }
             }
         };
-        answer.map_err(|e| Error::internal(format!("query task failed: {e}")))?
+        result.map_err(|e| Error::internal(format!("query task failed: {e}")))?
     }
 }
 
@@ -274,20 +279,20 @@ impl Drop for CancelOnDrop {
 }
 
 async fn run(
-    queries: Arc<Queries>,
+    queries: Arc<QueryRunner>,
     mut session: Box<dyn Session>,
     canceller: Arc<Canceller>,
-    steps: Vec<Step>,
-    terms: Terms,
+    steps: Vec<SqlStep>,
+    options: ExecutionOptions,
 ) -> Result<QueryAnswer> {
-    terms.carried.enter(session.as_mut())?;
-    let mut answer = agreed(&queries, session.as_mut(), &canceller, &steps, &terms).await;
-    if answer.is_err() {
+    options.session_context.apply_to(session.as_mut())?;
+    let mut result = run_with_options(&queries, session.as_mut(), &canceller, &steps, &options).await;
+    if result.is_err() {
         session.fail();
     }
     let in_block = session.status() != TransactionStatus::Idle;
-    if answer.is_ok() && in_block {
-        answer = Err(Error::new(
+    if result.is_ok() && in_block {
+        result = Err(Error::new(
             ErrorKind::ActiveTransaction,
             "transaction was rolled back because the request left it open",
         )
@@ -295,54 +300,54 @@ async fn run(
             "Send the whole transaction in one request. A request without BEGIN already runs as a single transaction.",
         ));
     }
-    let synced = session.sync(answer.is_err()).await;
-    terms.carried.leave(&*session);
-    let mut answer =
-        answer.and_then(|answer| synced.map(|()| answer)).inspect_err(|error| queries.metrics.error(error))?;
-    answer.achieved = Achieved::of(&*session);
-    answer.notices = session.notices().into_iter().map(|n| format!("{}: {}", n.severity, n.message)).collect();
-    Ok(answer)
+    let synced = session.sync(result.is_err()).await;
+    options.session_context.capture_clock(&*session);
+    let mut result =
+        result.and_then(|result| synced.map(|()| result)).inspect_err(|error| queries.metrics.error(error))?;
+    result.achieved = Achieved::from_session(&*session);
+    result.notices = session.notices().into_iter().map(|n| format!("{}: {}", n.severity, n.message)).collect();
+    Ok(result)
 }
 
 /// Runs the statements and applies `options`: idempotency, the write timestamp and the result check.
-async fn agreed(
-    queries: &Queries,
+async fn run_with_options(
+    queries: &QueryRunner,
     session: &mut dyn Session,
     canceller: &Canceller,
-    steps: &[Step],
-    terms: &Terms,
+    steps: &[SqlStep],
+    options: &ExecutionOptions,
 ) -> Result<QueryAnswer> {
-    let once = match &terms.once {
-        Some(once) if once.applies_to(&*session, steps)? => Some(once),
+    let idempotent = match &options.idempotency {
+        Some(idempotent) if idempotent.applies_to(&*session, steps)? => Some(idempotent),
         _ => None,
     };
-    if let Some(once) = once
-        && let Some(before) = once.before(session).await?
+    if let Some(idempotent) = idempotent
+        && let Some(stored) = idempotent.find_response(session).await?
     {
-        return Ok(before);
+        return Ok(stored);
     }
-    let mut answer = statements(queries, session, canceller, steps).await?;
-    if terms.is_stamped {
+    let mut result = run_statements(queries, session, canceller, steps).await?;
+    if options.wants_timestamp {
         // Allocate before the commit, while the rows are still locked, so that the next writer gets a greater
         // timestamp.
-        answer.timestamp = queries.tracer.timestamp(&answer.trace).await;
+        result.timestamp = queries.tracer.timestamp(&result.trace).await;
     }
-    if let Some(returns) = terms.returns {
-        answer.check(returns)?;
+    if let Some(returns) = options.returns {
+        result.check(returns)?;
     }
-    if let Some(once) = once {
-        once.keep(session, &answer).await?;
+    if let Some(idempotent) = idempotent {
+        idempotent.store_response(session, &result).await?;
     }
-    Ok(answer)
+    Ok(result)
 }
 
-async fn statements(
-    queries: &Queries,
+async fn run_statements(
+    queries: &QueryRunner,
     session: &mut dyn Session,
     canceller: &Canceller,
-    steps: &[Step],
+    steps: &[SqlStep],
 ) -> Result<QueryAnswer> {
-    let mut answer = Rows::default().answer("", None)?;
+    let mut result = JsonRowCollector::default().finish("", None)?;
     let mut trace = Trace::default();
     for step in steps {
         let statements = session.parse(&step.sql)?;
@@ -374,10 +379,10 @@ async fn statements(
             if !next.columns.is_empty() {
                 queries.metrics.rows(next.rows_affected);
             }
-            answer = next;
+            result = next;
         }
     }
-    Ok(QueryAnswer { trace, ..answer })
+    Ok(QueryAnswer { trace, ..result })
 }
 
 async fn collect(
@@ -385,20 +390,22 @@ async fn collect(
     zone: Zone,
     canceller: &Canceller,
     limits: &Limits,
-) -> Result<(Kind, QueryAnswer)> {
+) -> Result<(StatementKind, QueryAnswer)> {
     match execution {
-        Execution::Empty => Ok((Kind::Other, Rows::default().answer("", None)?)),
-        Execution::Done { tag, rows } => Ok((Kind::of(tag), Rows::default().answer(tag, rows)?)),
+        Execution::Empty => Ok((StatementKind::Other, JsonRowCollector::default().finish("", None)?)),
+        Execution::Done { tag, rows } => {
+            Ok((StatementKind::from_tag(tag), JsonRowCollector::default().finish(tag, rows)?))
+        }
         Execution::Rows { columns, rows, tag } => {
-            let mut collected = Rows::new(columns, zone, limits);
+            let mut collected = JsonRowCollector::new(columns, zone, limits);
             for row in &rows {
                 collected.push(row.iter().map(Cell::from))?;
             }
             let count = Some(collected.count);
-            Ok((Kind::of(tag), collected.answer(tag, count)?))
+            Ok((StatementKind::from_tag(tag), collected.finish(tag, count)?))
         }
         Execution::Batches { columns, mut stream, tag, .. } => {
-            let mut collected = Rows::new(columns, zone, limits);
+            let mut collected = JsonRowCollector::new(columns, zone, limits);
             while let Some(batch) = stream.next().await {
                 let batch = batch?;
                 let cells = columns_of(&batch, &collected.columns)?;
@@ -414,7 +421,7 @@ async fn collect(
                 }
             }
             let count = Some(collected.count);
-            Ok((Kind::of(tag), collected.answer(tag, count)?))
+            Ok((StatementKind::from_tag(tag), collected.finish(tag, count)?))
         }
         Execution::CopyIn(_) | Execution::CopyOut { .. } => Err(Error::unsupported("COPY over HTTP is not supported")
             .hint("Use the PostgreSQL wire protocol, or `atoll load`.")),
@@ -423,7 +430,7 @@ async fn collect(
 
 /// Accumulates result rows as JSON.
 #[derive(Default)]
-struct Rows {
+struct JsonRowCollector {
     columns: Vec<ResultColumn>,
     zone: Zone,
     /// The JSON-encoded object keys, each followed by its colon.
@@ -438,23 +445,23 @@ struct Rows {
     truncated: bool,
 }
 
-impl Rows {
+impl JsonRowCollector {
     fn new(columns: Vec<ResultColumn>, zone: Zone, limits: &Limits) -> Self {
-        let names = distinct(&columns);
+        let names = unique_column_names(&columns);
         let keys = names.iter().map(|name| {
             let mut key = Vec::new();
             json::write_string(name, &mut key);
             key.push(b':');
             key
         });
-        Rows {
+        JsonRowCollector {
             keys: keys.collect(),
             names,
             columns,
             zone,
             max_rows: limits.max_http_rows,
-            max_bytes: limits.max_http_answer_bytes,
-            ..Rows::default()
+            max_bytes: limits.max_http_response_bytes,
+            ..JsonRowCollector::default()
         }
     }
 
@@ -487,7 +494,7 @@ impl Rows {
         Ok(())
     }
 
-    fn answer(self, tag: &str, count: Option<u64>) -> Result<QueryAnswer> {
+    fn finish(self, tag: &str, count: Option<u64>) -> Result<QueryAnswer> {
         let message = match count {
             Some(n) => format!("{tag} {n}"),
             None => tag.to_string(),
@@ -517,7 +524,7 @@ impl Rows {
 }
 
 /// Returns the column names with duplicates renamed, because JSON object keys must be unique.
-fn distinct(columns: &[ResultColumn]) -> Vec<String> {
+fn unique_column_names(columns: &[ResultColumn]) -> Vec<String> {
     let mut seen: HashSet<String> = HashSet::new();
     let mut names = Vec::with_capacity(columns.len());
     for column in columns {

@@ -12,11 +12,11 @@
 //!
 //! Invariant: no field of a token is trusted until its signature has been verified.
 
-use super::auth::{Guard, Login, Proof};
-use super::{Failure, body};
+use super::auth::{AuthMethod, Authenticator, Login};
+use super::{HttpError, body};
 use crate::client::Client;
 use atoll_model::{Error, ErrorKind};
-use atoll_ports::scram::{KEY_LEN, same, sign};
+use atoll_ports::scram::{KEY_LEN, constant_time_eq, sign};
 use atoll_ports::session::Database;
 use axum::Json;
 use axum::extract::{Extension, Request, State};
@@ -31,8 +31,8 @@ use utoipa::ToSchema;
 const VERSION: u8 = 1;
 
 /// Default lifetime of a token, in seconds.
-const USUAL: u32 = 60 * 60;
-const LONGEST: u32 = 24 * 60 * 60;
+const DEFAULT_TTL_SECONDS: u32 = 60 * 60;
+const MAX_TTL_SECONDS: u32 = 24 * 60 * 60;
 
 /// A parsed or newly issued token. A parsed token is not yet verified.
 #[derive(Clone, PartialEq, Eq)]
@@ -64,8 +64,8 @@ impl Token {
     }
 
     /// Returns true if the token was signed with `verifier` and has not expired.
-    pub(super) fn is_good(&self, verifier: &str) -> bool {
-        same(&self.signature, &signature(verifier, self.expires, &self.user)) && now() < self.expires
+    pub(super) fn is_valid(&self, verifier: &str) -> bool {
+        constant_time_eq(&self.signature, &signature(verifier, self.expires, &self.user)) && now() < self.expires
     }
 }
 
@@ -118,28 +118,28 @@ pub(super) struct TokenAnswer {
     security(("basic" = [])),
 )]
 pub(super) async fn issue(
-    State(guard): State<Arc<Guard>>,
+    State(authenticator): State<Arc<Authenticator>>,
     Extension(client): Extension<Client>,
     Extension(database): Extension<Arc<dyn Database>>,
     request: Request,
-) -> Result<Json<TokenAnswer>, Failure> {
-    let Login { user, proof } = guard.login(&*database, client, request.headers(), request.uri()).await?;
-    let verifier = match proof {
-        Proof::Password { verifier } => verifier,
-        Proof::Address => {
+) -> Result<Json<TokenAnswer>, HttpError> {
+    let Login { user, method } = authenticator.login(&*database, client, request.headers(), request.uri()).await?;
+    let verifier = match method {
+        AuthMethod::Password { verifier } => verifier,
+        AuthMethod::Address => {
             let message = format!("cannot issue a token for user \"{user}\", who has no password");
             let hint = "Use ALTER ROLE … PASSWORD to set one.";
             return Err(Error::new(ErrorKind::NotInPrerequisiteState, message).hint(hint).into());
         }
-        Proof::Token => {
+        AuthMethod::Token => {
             let error = Error::new(ErrorKind::InvalidAuthorization, "cannot use a token to request another token");
             return Err(error.hint("Send the user's name and password with HTTP basic authentication.").into());
         }
     };
     let TokenRequest { seconds } = body::optional(request).await?;
-    let seconds = seconds.unwrap_or(USUAL);
-    if !(1..=LONGEST).contains(&seconds) {
-        let message = format!("token lifetime must be between 1 and {LONGEST} seconds, not {seconds}");
+    let seconds = seconds.unwrap_or(DEFAULT_TTL_SECONDS);
+    if !(1..=MAX_TTL_SECONDS).contains(&seconds) {
+        let message = format!("token lifetime must be between 1 and {MAX_TTL_SECONDS} seconds, not {seconds}");
         return Err(Error::new(ErrorKind::InvalidParameterValue, message).into());
     }
     let token = Token::new(user, &verifier, now() + u64::from(seconds));
@@ -151,28 +151,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_good_for_its_user_and_password_until_its_end() {
+    fn token_is_bound_to_user_verifier_and_expiry() {
         let token = Token::new("änn".to_owned(), "verifier", now() + 1000);
         let read = Token::parse(&token.to_string());
         assert!(read.as_ref().is_some_and(|read| *read == token && read.user() == "änn"));
-        assert!(token.is_good("verifier") && !token.is_good("another") && !token.is_good(""));
-        assert!(!Token::new("änn".to_owned(), "verifier", now()).is_good("verifier"), "the token has expired");
+        assert!(token.is_valid("verifier") && !token.is_valid("another") && !token.is_valid(""));
+        assert!(!Token::new("änn".to_owned(), "verifier", now()).is_valid("verifier"), "the token has expired");
         let later = Token { expires: token.expires + 1, ..token.clone() };
         let foreign = Token { user: "bob".to_owned(), ..token };
-        assert!(!later.is_good("verifier") && !foreign.is_good("verifier"));
+        assert!(!later.is_valid("verifier") && !foreign.is_valid("verifier"));
     }
 
     #[test]
-    fn damaged_tokens_are_not_good() {
+    fn rejects_truncated_and_modified_tokens() {
         let text = Token::new("ann".to_owned(), "verifier", now() + 1000).to_string();
-        let is_good = |text: &str| Token::parse(text).is_some_and(|token| token.is_good("verifier"));
-        assert!(is_good(&text));
+        let is_valid = |text: &str| Token::parse(text).is_some_and(|token| token.is_valid("verifier"));
+        assert!(is_valid(&text));
         for at in 0..text.len() {
-            assert!(!is_good(&text[..at]), "truncated at {at}");
+            assert!(!is_valid(&text[..at]), "truncated at {at}");
             let other = if &text[at..=at] == "A" { "B" } else { "A" };
             let forged = [&text[..at], other, &text[at + 1..]].concat();
-            assert!(!is_good(&forged), "{at}");
+            assert!(!is_valid(&forged), "{at}");
         }
-        assert!(!is_good(&format!("{text}AAAA")));
+        assert!(!is_valid(&format!("{text}AAAA")));
     }
 }

@@ -4,7 +4,7 @@
 //! replica group.
 
 use super::process::Process;
-use crate::metrics::Kind;
+use crate::metrics::StatementKind;
 use atoll_model::{Catalog, SiteId};
 use atoll_ports::session::Usage;
 use parking_lot::Mutex;
@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Maximum time that a write waits for its timestamp.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMESTAMP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long writes skip timestamps after one has timed out. Writes hold their locks while they wait.
-const PAUSE: Duration = Duration::from_secs(5);
+const TIMESTAMP_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The sites that a request has used so far, and whether it has written.
 #[derive(Default)]
@@ -27,9 +27,10 @@ pub(super) struct Trace {
 }
 
 impl Trace {
-    pub(super) fn add(&mut self, kind: Kind, Usage { copies, reads_followers }: Usage) {
-        let writes = matches!(kind, Kind::Insert | Kind::Update | Kind::Delete) || copies.iter().any(|one| one.writes);
-        self.sites.extend(copies.iter().map(|one| (one.site, reads_followers && !writes)));
+    pub(super) fn add(&mut self, kind: StatementKind, Usage { replicas, reads_followers }: Usage) {
+        let writes = matches!(kind, StatementKind::Insert | StatementKind::Update | StatementKind::Delete)
+            || replicas.iter().any(|one| one.writes);
+        self.sites.extend(replicas.iter().map(|one| (one.site, reads_followers && !writes)));
         self.writes |= writes;
     }
 
@@ -43,22 +44,22 @@ impl Trace {
 pub(super) struct Tracer {
     process: Arc<dyn Process>,
     /// When a timestamp request last timed out.
-    missed: Mutex<Option<Instant>>,
+    last_timeout: Mutex<Option<Instant>>,
 }
 
 impl Tracer {
     pub(super) fn new(process: Arc<dyn Process>) -> Tracer {
-        Tracer { process, missed: Mutex::default() }
+        Tracer { process, last_timeout: Mutex::default() }
     }
 
     /// Allocates a timestamp if the request has written and one is available.
     pub(super) async fn timestamp(&self, trace: &Trace) -> Option<u64> {
-        if !trace.writes || self.missed.lock().is_some_and(|at| at.elapsed() < PAUSE) {
+        if !trace.writes || self.last_timeout.lock().is_some_and(|at| at.elapsed() < TIMESTAMP_BACKOFF) {
             return None;
         }
-        let drawn = tokio::time::timeout(PATIENCE, self.process.timestamp()).await;
-        let drawn = drawn.inspect_err(|_| *self.missed.lock() = Some(Instant::now()));
-        drawn.ok().flatten().map(|timestamp| timestamp.0)
+        let allocated = tokio::time::timeout(TIMESTAMP_TIMEOUT, self.process.timestamp()).await;
+        let allocated = allocated.inspect_err(|_| *self.last_timeout.lock() = Some(Instant::now()));
+        allocated.ok().flatten().map(|timestamp| timestamp.0)
     }
 
     /// Returns the names of the sites used. A replica group is listed as its leader, unless a follower may have served

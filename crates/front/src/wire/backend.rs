@@ -12,18 +12,18 @@ use std::borrow::Cow;
 
 /// Writes one message: the tag, the length and the body.
 fn message(out: &mut Vec<u8>, tag: u8, body: impl FnOnce(&mut Vec<u8>)) {
-    let at = open(out, tag);
+    let at = begin_message(out, tag);
     body(out);
     // Only rows can exceed the maximum length, and the functions that write rows check this result.
-    let _ = close(out, at);
+    let _ = finish_message(out, at);
 }
 
-fn open(out: &mut Vec<u8>, tag: u8) -> usize {
+fn begin_message(out: &mut Vec<u8>, tag: u8) -> usize {
     out.extend_from_slice(&[tag, 0, 0, 0, 0]);
     out.len() - 4
 }
 
-fn close(out: &mut Vec<u8>, at: usize) -> Result<()> {
+fn finish_message(out: &mut Vec<u8>, at: usize) -> Result<()> {
     match i32::try_from(out.len() - at) {
         Ok(len) => {
             out[at..at + 4].copy_from_slice(&len.to_be_bytes());
@@ -85,7 +85,7 @@ pub(super) fn ready(out: &mut Vec<u8>, status: TransactionStatus) {
 }
 
 /// Writes a message that has no body.
-pub(super) fn bare(out: &mut Vec<u8>, tag: u8) {
+pub(super) fn bodyless_message(out: &mut Vec<u8>, tag: u8) {
     out.extend_from_slice(&[tag, 0, 0, 0, 4]);
 }
 
@@ -198,7 +198,7 @@ pub(super) fn data_row<'a>(
     cells: impl Iterator<Item = Cell<'a>>,
     zone: &Zone,
 ) -> Result<()> {
-    let at = open(out, b'D');
+    let at = begin_message(out, b'D');
     out.extend_from_slice(&(columns.len() as u16).to_be_bytes());
     for (i, (cell, column)) in cells.zip(columns).enumerate() {
         let written = if column.is_oid && formats.of(i) == Format::Binary {
@@ -211,7 +211,7 @@ pub(super) fn data_row<'a>(
             return Err(error);
         }
     }
-    close(out, at)
+    finish_message(out, at)
 }
 
 /// Writes `CopyInResponse` (`G`) or `CopyOutResponse` (`H`). All columns use the same format.
@@ -229,12 +229,12 @@ pub(super) fn copy_response(out: &mut Vec<u8>, tag: u8, columns: usize, format: 
 /// # Errors
 /// 54000 if the row is too large, or any error from encoding it. The partial message is removed from `out`.
 pub(super) fn copy_data(out: &mut Vec<u8>, row: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
-    let at = open(out, b'd');
+    let at = begin_message(out, b'd');
     if let Err(error) = row(out) {
         out.truncate(at - 1);
         return Err(error);
     }
-    close(out, at)
+    finish_message(out, at)
 }
 
 /// The severity of an error response.
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn modifiers_are_those_of_pg_attribute() {
+    fn type_modifiers_match_pg_attribute() {
         let of = |ty: SqlType| SqlType::Array(Box::new(ty));
         for (ty, want) in [
             (SqlType::Int8, (8, -1)),

@@ -1,13 +1,13 @@
 //! Buffered I/O for a client connection.
 //!
 //! Invariant: responses are sent in order and in as few writes as possible. They are buffered until the client may be
-//! waiting for them (ReadyForQuery, Flush), the buffer exceeds [`SEND_AT`], or the connection has to wait for the
+//! waiting for them (ReadyForQuery, Flush), the buffer exceeds [`SEND_THRESHOLD`], or the connection has to wait for the
 //! engine. Buffers are bounded: a client that does not read blocks the statement that produces its rows.
 
 use super::frontend::{self, Frame};
 use super::stop::Stop;
 use super::stream::ClientStream;
-use super::threads::Place;
+use super::threads::ThreadPlacement;
 use crate::access::shutting_down;
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::session::Canceller;
@@ -22,15 +22,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// Size at which the output buffer is sent.
-pub(super) const SEND_AT: usize = 64 << 10;
+pub(super) const SEND_THRESHOLD: usize = 64 << 10;
 /// Buffer space reserved for each read.
 const READ_SIZE: usize = 8 << 10;
 /// Maximum input to read ahead while a statement runs.
 const READ_AHEAD: usize = 64 << 10;
 /// Timeout for sending the remaining output when closing the connection.
-const FAREWELL: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Buffers with a larger capacity are freed when the connection becomes idle.
-const KEEP: usize = 64 << 10;
+const MAX_IDLE_BUFFER_BYTES: usize = 64 << 10;
 
 /// A client stream and its input and output buffers.
 pub(super) struct Channel {
@@ -45,7 +45,7 @@ pub(super) struct Channel {
     /// Maximum size of an incoming message.
     pub(super) limit: usize,
     /// The connection's thread assignment. Set once the session has started.
-    pub(super) place: Option<Arc<Place>>,
+    pub(super) placement: Option<Arc<ThreadPlacement>>,
     /// Resolves on shutdown. Created once per connection from a child token, because starting a wait takes a lock that
     /// all connections would otherwise contend for.
     shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -62,7 +62,7 @@ impl Channel {
             due: 0,
             complete_at: None,
             limit,
-            place: None,
+            placement: None,
             shutdown: Box::pin(shutdown.child_token().cancelled_owned()),
             received: metrics::counter!("atoll_sql_bytes_received_total"),
             sent: metrics::counter!("atoll_sql_bytes_sent_total"),
@@ -71,17 +71,17 @@ impl Channel {
 
     /// Moves the connection to another thread if that was requested. Called after a message is received or part of a
     /// response is sent.
-    async fn between(&mut self) {
-        if let Some(place) = &self.place
-            && place.moved().await
-            && let Err(error) = self.io.follow()
+    async fn migrate_if_requested(&mut self) {
+        if let Some(place) = &self.placement
+            && place.migrate_if_planned().await
+            && let Err(error) = self.io.reregister()
         {
             // No file descriptor was available. The stream still works, with readiness events from its previous thread.
             tracing::debug!(%error, "could not move client socket to another thread");
         }
     }
 
-    /// Reads more input. Returns [`Stop::Gone`] at end of stream.
+    /// Reads more input. Returns [`Stop::Disconnected`] at end of stream.
     pub(super) async fn fill(&mut self) -> Result<(), Stop> {
         fill(&mut self.io, &mut self.input, self.limit, &self.received).await
     }
@@ -93,12 +93,12 @@ impl Channel {
     pub(super) async fn next_frame(&mut self) -> Result<Frame, Stop> {
         loop {
             if let Some(frame) = frontend::frame(&mut self.input, self.limit).map_err(Stop::Fatal)? {
-                self.between().await;
+                self.migrate_if_requested().await;
                 return Ok(frame);
             }
             self.send_due().await?;
             if self.input.is_empty() {
-                self.give_back();
+                self.shrink_buffers();
             }
             let Channel { shutdown, io, input, limit, received, .. } = self;
             tokio::select! {
@@ -113,7 +113,7 @@ impl Channel {
     pub(super) async fn next_copy_frame(&mut self, canceller: &Canceller) -> Result<Frame, Stop> {
         loop {
             if let Some(frame) = frontend::frame(&mut self.input, self.limit).map_err(Stop::Fatal)? {
-                self.between().await;
+                self.migrate_if_requested().await;
                 return Ok(frame);
             }
             let Channel { shutdown, io, input, limit, received, .. } = self;
@@ -126,11 +126,11 @@ impl Channel {
         }
     }
 
-    fn give_back(&mut self) {
-        if self.input.capacity() > KEEP {
+    fn shrink_buffers(&mut self) {
+        if self.input.capacity() > MAX_IDLE_BUFFER_BYTES {
             self.input = BytesMut::new();
         }
-        if self.out.is_empty() && self.out.capacity() > KEEP {
+        if self.out.is_empty() && self.out.capacity() > MAX_IDLE_BUFFER_BYTES {
             self.out = Vec::new();
         }
     }
@@ -187,7 +187,7 @@ impl Channel {
     }
 
     /// Marks all buffered output as due for sending.
-    pub(super) fn all_due(&mut self) {
+    pub(super) fn mark_all_due(&mut self) {
         self.due = self.out.len();
     }
 
@@ -207,51 +207,51 @@ impl Channel {
 
     /// Sends the remaining due output and shuts the stream down. Times out if the client does not respond.
     pub(super) async fn close(&mut self) {
-        let orderly = async {
+        let graceful_close = async {
             self.send_due().await?;
             Ok::<(), Stop>(self.io.shutdown().await?)
         };
         // The connection is closing, so errors cannot be reported.
-        let _ = tokio::time::timeout(FAREWELL, orderly).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, graceful_close).await;
     }
 
-    /// Sends all buffered output if it has reached [`SEND_AT`].
+    /// Sends all buffered output if it has reached [`SEND_THRESHOLD`].
     pub(super) async fn send_if_large(&mut self) -> Result<(), Stop> {
-        if self.out.len() >= SEND_AT {
-            self.all_due();
+        if self.out.len() >= SEND_THRESHOLD {
+            self.mark_all_due();
             self.send_due().await?;
-            self.between().await;
+            self.migrate_if_requested().await;
         }
         Ok(())
     }
 
-    /// Writes CommandComplete, which [`Channel::take_back_complete`] can still retract.
+    /// Writes CommandComplete, which [`Channel::retract_complete`] can still retract.
     pub(super) fn complete(&mut self, tag: &str, rows: Option<u64>) {
         self.complete_at = Some(self.out.len());
         super::backend::command_complete(&mut self.out, tag, rows);
     }
 
     /// Retracts the last CommandComplete after a failed commit. Has no effect if the message was already sent.
-    pub(super) fn take_back_complete(&mut self) {
+    pub(super) fn retract_complete(&mut self) {
         if let Some(at) = self.complete_at.take() {
             self.out.truncate(at);
         }
     }
 
     /// Makes the last CommandComplete final. Call this before writing further messages.
-    pub(super) fn complete_stands(&mut self) {
+    pub(super) fn finalize_complete(&mut self) {
         self.complete_at = None;
     }
 }
 
-/// Reads more input. Returns [`Stop::Gone`] at end of stream.
+/// Reads more input. Returns [`Stop::Disconnected`] at end of stream.
 async fn fill(io: &mut ClientStream, input: &mut BytesMut, limit: usize, received: &Counter) -> Result<(), Stop> {
     // Grow the buffer as data arrives instead of trusting the announced message length.
-    let wanted = frontend::missing(input, limit).min(input.len().max(READ_SIZE)).max(READ_SIZE / 2);
+    let wanted = frontend::missing_bytes(input, limit).min(input.len().max(READ_SIZE)).max(READ_SIZE / 2);
     input.reserve(wanted);
     let n = io.read_buf(input).await?;
     received.increment(n as u64);
-    if n == 0 { Err(Stop::Gone) } else { Ok(()) }
+    if n == 0 { Err(Stop::Disconnected) } else { Ok(()) }
 }
 
 pub(super) fn canceled() -> Error {
@@ -265,15 +265,15 @@ mod tests {
     use tokio::sync::oneshot;
 
     #[tokio::test]
-    async fn work_goes_on_while_the_client_does_not_read() -> std::io::Result<()> {
+    async fn work_progresses_while_client_does_not_read() -> std::io::Result<()> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let (client, taken) = tokio::join!(TcpStream::connect(listener.local_addr()?), listener.accept());
-        let (_client, (stream, _)) = (client?, taken?);
+        let (client, accepted) = tokio::join!(TcpStream::connect(listener.local_addr()?), listener.accept());
+        let (_client, (stream, _)) = (client?, accepted?);
         let stop = CancellationToken::new();
         let mut channel = Channel::new(ClientStream::Plain(stream), BytesMut::new(), 1024, &stop);
         // More than the socket buffers can hold.
         channel.out = vec![0; 64 << 20];
-        channel.all_due();
+        channel.mark_all_due();
         let (sender, done) = oneshot::channel();
         let work = async {
             tokio::task::yield_now().await;

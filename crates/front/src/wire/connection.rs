@@ -9,12 +9,12 @@ use super::channel::Channel;
 use super::extended::{Portal, Statement};
 use super::frontend::{Formats, Message, violation};
 use super::stop::Stop;
-use super::threads::Place;
+use super::threads::ThreadPlacement;
 use super::workers::Workers;
 use crate::access::Access;
 use crate::config::Limits;
 use crate::encode::Format;
-use crate::metrics::{Kind, StatementMetrics};
+use crate::metrics::{StatementKind, StatementMetrics};
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::session::{Canceller, Execution, Parsed, Prepared, Session, TransactionStatus};
 use std::collections::HashMap;
@@ -42,8 +42,8 @@ pub(super) struct Connection {
 
 impl Connection {
     /// Processes messages until the connection ends.
-    pub(super) async fn run(mut self, place: Arc<Place>) {
-        self.channel.place = Some(place);
+    pub(super) async fn run(mut self, placement: Arc<ThreadPlacement>) {
+        self.channel.placement = Some(placement);
         let stop = loop {
             if let Err(stop) = self.step().await {
                 break stop;
@@ -52,7 +52,7 @@ impl Connection {
         if let Stop::Fatal(error) = stop {
             self.metrics.error(&error);
             backend::error(&mut self.channel.out, Severity::Fatal, &error, None);
-            self.channel.all_due();
+            self.channel.mark_all_due();
         }
         self.channel.close().await;
     }
@@ -62,7 +62,7 @@ impl Connection {
         if self.skipping && !matches!(frame.tag, b'S' | b'X') {
             return Ok(());
         }
-        let message = match self.until_open(frame.tag).await?.and_then(|()| frame.decode()) {
+        let message = match self.wait_for_database(frame.tag).await?.and_then(|()| frame.decode()) {
             Ok(message) => message,
             Err(error) if matches!(frame.tag, b'Q' | b'F') => {
                 self.fail(&error, None);
@@ -80,11 +80,11 @@ impl Connection {
                 self.finish(failed).await
             }
             Message::Flush => {
-                self.channel.complete_stands();
-                self.channel.all_due();
+                self.channel.finalize_complete();
+                self.channel.mark_all_due();
                 self.channel.send_due().await
             }
-            Message::Terminate => Err(Stop::Gone),
+            Message::Terminate => Err(Stop::Disconnected),
             // Ignore leftover messages of a COPY that has already failed.
             Message::CopyData(_) | Message::CopyDone | Message::CopyFail(_) => Ok(()),
             Message::FunctionCall => {
@@ -107,7 +107,7 @@ impl Connection {
     }
 
     /// Waits for the database to become available if the message would start a transaction.
-    async fn until_open(&mut self, tag: u8) -> Result<Result<(), Error>, Stop> {
+    async fn wait_for_database(&mut self, tag: u8) -> Result<Result<(), Error>, Stop> {
         let begins = matches!(tag, b'Q' | b'P' | b'B' | b'E') && self.session.status() == TransactionStatus::Idle;
         if !begins || self.access.is_open() {
             return Ok(Ok(()));
@@ -119,7 +119,7 @@ impl Connection {
     fn fail_extended(&mut self, error: &Error, context: Option<&str>) {
         self.fail(error, context);
         // Send the error now. A client that uses Flush instead of Sync waits for it, and that Flush will be skipped.
-        self.channel.all_due();
+        self.channel.mark_all_due();
         self.skipping = true;
     }
 
@@ -133,16 +133,16 @@ impl Connection {
 
     /// Writes pending notices, followed by the error.
     pub(super) fn report(&mut self, error: &Error, context: Option<&str>) {
-        self.notices();
+        self.write_notices();
         self.metrics.error(error);
-        self.channel.complete_stands();
+        self.channel.finalize_complete();
         backend::error(&mut self.channel.out, Severity::Error, error, context);
     }
 
     /// Writes the session's pending notices.
-    pub(super) fn notices(&mut self) {
+    pub(super) fn write_notices(&mut self) {
         for notice in self.session.notices() {
-            self.channel.complete_stands();
+            self.channel.finalize_complete();
             backend::notice(&mut self.channel.out, &notice);
         }
     }
@@ -165,13 +165,13 @@ impl Connection {
     async fn simple_statements(&mut self, sql: &str) -> Result<(), Stop> {
         let statements = self.session.parse(sql)?;
         if statements.is_empty() {
-            backend::bare(&mut self.channel.out, backend::EMPTY_QUERY);
+            backend::bodyless_message(&mut self.channel.out, backend::EMPTY_QUERY);
         }
         let mut from = 0;
         for statement in statements {
-            let offset = locate(sql, &statement, &mut from);
-            self.channel.complete_stands();
-            self.simple_statement(statement).await.map_err(|stop| shift(stop, offset))?;
+            let offset = statement_offset(sql, &statement, &mut from);
+            self.channel.finalize_complete();
+            self.simple_statement(statement).await.map_err(|stop| shift_error_position(stop, offset))?;
         }
         Ok(())
     }
@@ -183,7 +183,7 @@ impl Connection {
         let prepared = self.channel.drive(&self.canceller, self.session.prepare(statement, &[])).await??;
         let execution = self.execute(&prepared, Vec::new()).await?;
         let all = Formats::All(Format::Text);
-        let kind = self.answer(execution, &all, true).await?;
+        let kind = self.send_result(execution, &all, true).await?;
         self.metrics.statement(kind, started.elapsed());
         Ok(())
     }
@@ -195,7 +195,7 @@ impl Connection {
         prepared: &Arc<Prepared>,
         params: Vec<atoll_model::Value>,
     ) -> Result<Execution, Stop> {
-        if let Some(name) = deallocated(&prepared.sql)
+        if let Some(name) = deallocate_target(&prepared.sql)
             && !name.is_empty()
             && self.session.status() != TransactionStatus::Failed
             && self.statements.remove(name.as_str()).is_some()
@@ -207,21 +207,26 @@ impl Connection {
         if let Execution::Done { tag: "DEALLOCATE ALL" | "DISCARD ALL", .. } = execution {
             self.statements.clear();
         }
-        self.notices();
+        self.write_notices();
         Ok(execution)
     }
 
     /// Sends the complete result of a statement.
-    async fn answer(&mut self, execution: Execution, formats: &Formats, describe: bool) -> Result<Kind, Stop> {
+    async fn send_result(
+        &mut self,
+        execution: Execution,
+        formats: &Formats,
+        describe: bool,
+    ) -> Result<StatementKind, Stop> {
         use super::results::Cursor;
         match execution {
             Execution::Empty => {
-                backend::bare(&mut self.channel.out, backend::EMPTY_QUERY);
-                Ok(Kind::Other)
+                backend::bodyless_message(&mut self.channel.out, backend::EMPTY_QUERY);
+                Ok(StatementKind::Other)
             }
             Execution::Done { tag, rows } => {
                 self.channel.complete(tag, rows);
-                Ok(Kind::of(tag))
+                Ok(StatementKind::from_tag(tag))
             }
             Execution::CopyIn(copy) => self.copy_in(*copy).await,
             Execution::CopyOut { options, columns, schema: _, stream } => {
@@ -233,7 +238,7 @@ impl Connection {
                 }
                 let mut cursor = Cursor::batches(columns, stream, tag);
                 self.fetch(&mut cursor, formats, 0).await?;
-                Ok(Kind::of(tag))
+                Ok(StatementKind::from_tag(tag))
             }
             Execution::Rows { columns, rows, tag } => {
                 if describe {
@@ -241,7 +246,7 @@ impl Connection {
                 }
                 let mut cursor = Cursor::rows(columns, rows, tag);
                 self.fetch(&mut cursor, formats, 0).await?;
-                Ok(Kind::of(tag))
+                Ok(StatementKind::from_tag(tag))
             }
         }
     }
@@ -251,34 +256,34 @@ impl Connection {
         if std::mem::take(&mut self.dirty) {
             let done = self.channel.drive(&self.canceller, self.session.sync(failed)).await?;
             if let Err(error) = done {
-                self.channel.take_back_complete();
+                self.channel.retract_complete();
                 self.report(&error, None);
             }
-            self.notices();
+            self.write_notices();
             for (name, value) in self.session.changed_settings() {
                 backend::parameter_status(&mut self.channel.out, &name, &value);
             }
         }
-        self.channel.complete_stands();
+        self.channel.finalize_complete();
         let status = self.session.status();
         if status == TransactionStatus::Idle {
             // Portals live as long as their transaction.
             self.portals.clear();
         }
         backend::ready(&mut self.channel.out, status);
-        self.channel.all_due();
+        self.channel.mark_all_due();
         Ok(())
     }
 }
 
 /// Returns the character offset of `statement` in `sql`, which is added to its error positions.
-fn locate(sql: &str, statement: &Parsed, from: &mut usize) -> u32 {
+fn statement_offset(sql: &str, statement: &Parsed, from: &mut usize) -> u32 {
     let Some(at) = sql.get(*from..).and_then(|rest| rest.find(&*statement.sql)).map(|at| at + *from) else { return 0 };
     *from = at + statement.sql.len();
     u32::try_from(sql[..at].chars().count()).unwrap_or(u32::MAX)
 }
 
-fn shift(stop: Stop, offset: u32) -> Stop {
+fn shift_error_position(stop: Stop, offset: u32) -> Stop {
     match stop {
         Stop::Failed { error, context } => {
             let error = match error.position_in_statement() {
@@ -292,7 +297,7 @@ fn shift(stop: Stop, offset: u32) -> Stop {
 }
 
 /// Returns the name in `DEALLOCATE [PREPARE] name`. Returns `None` for `ALL`, which the engine handles.
-fn deallocated(sql: &str) -> Option<String> {
+fn deallocate_target(sql: &str) -> Option<String> {
     let keyword = sql.get(..10).filter(|w| w.eq_ignore_ascii_case("deallocate"))?;
     let mut rest = sql[keyword.len()..].trim().trim_end_matches(';').trim_end();
     if let Some(word) = rest.get(..8)
@@ -310,17 +315,17 @@ fn deallocated(sql: &str) -> Option<String> {
 }
 
 /// Builds the error for exceeding the limit on prepared statements or portals.
-pub(super) fn too_many(what: &str, limit: usize) -> Error {
-    Error::new(ErrorKind::ProgramLimit, format!("too many {what} (limit is {limit})"))
+pub(super) fn too_many(objects: &str, limit: usize) -> Error {
+    Error::new(ErrorKind::ProgramLimit, format!("too many {objects} (limit is {limit})"))
         .hint("Close those that are no longer needed.")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::deallocated;
+    use super::deallocate_target;
 
     #[test]
-    fn deallocate_names() {
+    fn parses_deallocate_statement_name() {
         for (sql, want) in [
             ("DEALLOCATE a", Some("a")),
             ("deallocate prepare \"_pg3_0\" ;", Some("_pg3_0")),
@@ -329,7 +334,7 @@ mod tests {
             ("SELECT 1", None),
             ("", None),
         ] {
-            assert_eq!(deallocated(sql).as_deref(), want, "{sql}");
+            assert_eq!(deallocate_target(sql).as_deref(), want, "{sql}");
         }
     }
 }

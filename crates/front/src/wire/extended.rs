@@ -9,7 +9,7 @@ use super::frontend::{Bind, Formats, Message, Target, violation};
 use super::results::{Cursor, Progress};
 use super::stop::Stop;
 use crate::encode::Format;
-use crate::metrics::Kind;
+use crate::metrics::StatementKind;
 use crate::params;
 use atoll_model::{Error, ErrorKind, SqlType, TextBudget, Value};
 use atoll_ports::session::{Execution, Prepared};
@@ -21,7 +21,7 @@ use std::time::Instant;
 pub(super) enum Statement {
     /// An empty query string.
     Empty,
-    /// A statement, and the 0-based positions of the parameters declared with [unsupported types](params::is_foreign).
+    /// A statement, and the 0-based positions of the parameters declared with [unsupported types](params::is_unsupported_oid).
     Bound(Arc<Prepared>, Arc<[usize]>),
 }
 
@@ -72,8 +72,8 @@ impl Connection {
                     }
                     Target::Portal => drop(self.portals.remove(name)),
                 }
-                self.channel.complete_stands();
-                backend::bare(&mut self.channel.out, backend::CLOSE_COMPLETE);
+                self.channel.finalize_complete();
+                backend::bodyless_message(&mut self.channel.out, backend::CLOSE_COMPLETE);
                 Ok(())
             }
             // The caller handles all other messages.
@@ -82,7 +82,7 @@ impl Connection {
     }
 
     async fn parse(&mut self, name: &str, sql: &str, types: &[u32]) -> Result<(), Stop> {
-        self.channel.complete_stands();
+        self.channel.finalize_complete();
         if name.is_empty() {
             self.statements.remove("");
         } else if self.statements.contains_key(name) {
@@ -96,12 +96,12 @@ impl Connection {
         let statement = match (parsed.next(), parsed.next()) {
             (None, _) => Statement::Empty,
             (Some(parsed), None) => {
-                let foreign = (0..types.len()).filter(|at| params::is_foreign(types[*at])).collect();
+                let unsupported = (0..types.len()).filter(|at| params::is_unsupported_oid(types[*at])).collect();
                 let types: Vec<_> = types.iter().map(|oid| params::declared_type(*oid)).collect();
                 self.dirty = true;
                 self.canceller.reset();
                 let prepared = self.channel.drive(&self.canceller, self.session.prepare(parsed, &types)).await??;
-                Statement::Bound(prepared, foreign)
+                Statement::Bound(prepared, unsupported)
             }
             (Some(_), Some(_)) => {
                 let message = "cannot insert multiple commands into a prepared statement";
@@ -114,7 +114,7 @@ impl Connection {
             self.session.name_statement(name, Some(prepared));
         }
         self.statements.insert(name.into(), statement);
-        backend::bare(&mut self.channel.out, backend::PARSE_COMPLETE);
+        backend::bodyless_message(&mut self.channel.out, backend::PARSE_COMPLETE);
         Ok(())
     }
 
@@ -130,7 +130,7 @@ impl Connection {
     }
 
     fn bind(&mut self, bind: Bind<'_>) -> Result<(), Stop> {
-        self.channel.complete_stands();
+        self.channel.finalize_complete();
         let statement = self.statement(bind.statement)?.clone();
         let types = statement.param_types();
         if bind.values.len() != types.len() {
@@ -166,9 +166,9 @@ impl Connection {
         let values: Result<Vec<Value>, Stop> = (bind.values.iter().zip(types).enumerate())
             .map(|(i, (bytes, ty))| {
                 let format = bind.formats.of(i);
-                let foreign = matches!(&statement, Statement::Bound(_, foreign) if foreign.contains(&i));
+                let unsupported = matches!(&statement, Statement::Bound(_, unsupported) if unsupported.contains(&i));
                 // Decoding the binary data as text would produce a different value than the client sent.
-                let value = if foreign && format == Format::Binary && *ty == SqlType::Text && bytes.is_some() {
+                let value = if unsupported && format == Format::Binary && *ty == SqlType::Text && bytes.is_some() {
                     Err(Error::unsupported("binary format is not supported for the type of this parameter")
                         .hint("Send the value in text format."))
                 } else {
@@ -190,12 +190,12 @@ impl Connection {
             Some(old) => *old = portal,
             None => drop(self.portals.insert(bind.portal.into(), portal)),
         }
-        backend::bare(&mut self.channel.out, backend::BIND_COMPLETE);
+        backend::bodyless_message(&mut self.channel.out, backend::BIND_COMPLETE);
         Ok(())
     }
 
     fn describe(&mut self, target: Target, name: &str) -> Result<(), Stop> {
-        self.channel.complete_stands();
+        self.channel.finalize_complete();
         let text = Formats::All(Format::Text);
         let (statement, formats) = match target {
             Target::Statement => {
@@ -216,13 +216,13 @@ impl Connection {
             Statement::Bound(prepared, _) if prepared.returns_rows => {
                 backend::row_description(&mut self.channel.out, &prepared.columns, formats);
             }
-            _ => backend::bare(&mut self.channel.out, backend::NO_DATA),
+            _ => backend::bodyless_message(&mut self.channel.out, backend::NO_DATA),
         }
         Ok(())
     }
 
     async fn execute_portal(&mut self, name: &str, max_rows: usize) -> Result<(), Stop> {
-        self.channel.complete_stands();
+        self.channel.finalize_complete();
         let started = Instant::now();
         // Remove the portal while it runs, so that an error cannot leave a partially read portal behind.
         let mut portal = self.portals.remove(name).ok_or_else(|| no_portal(name))?;
@@ -235,28 +235,30 @@ impl Connection {
                 let message = format!("portal \"{name}\" cannot be run");
                 return Err(Error::new(ErrorKind::NotInPrerequisiteState, message).into());
             }
-            (State::Open(cursor), _) => (Kind::of(cursor.tag), Some(cursor)),
+            (State::Open(cursor), _) => (StatementKind::from_tag(cursor.tag), Some(cursor)),
             (State::Bound(_), Statement::Empty) => {
-                backend::bare(&mut self.channel.out, backend::EMPTY_QUERY);
-                (Kind::Other, None)
+                backend::bodyless_message(&mut self.channel.out, backend::EMPTY_QUERY);
+                (StatementKind::Other, None)
             }
             (State::Bound(values), Statement::Bound(prepared, _)) => match self.execute(prepared, values).await? {
                 Execution::Empty => {
-                    backend::bare(&mut self.channel.out, backend::EMPTY_QUERY);
-                    (Kind::Other, None)
+                    backend::bodyless_message(&mut self.channel.out, backend::EMPTY_QUERY);
+                    (StatementKind::Other, None)
                 }
                 Execution::Done { tag, rows } => {
                     self.channel.complete(tag, rows);
-                    (Kind::of(tag), None)
+                    (StatementKind::from_tag(tag), None)
                 }
                 Execution::CopyIn(copy) => (self.copy_in(*copy).await?, None),
                 Execution::CopyOut { options, columns, schema: _, stream } => {
                     (self.copy_out(&options, &columns, stream).await?, None)
                 }
                 Execution::Batches { columns, stream, tag, .. } => {
-                    (Kind::of(tag), Some(Cursor::batches(columns, stream, tag)))
+                    (StatementKind::from_tag(tag), Some(Cursor::batches(columns, stream, tag)))
                 }
-                Execution::Rows { columns, rows, tag } => (Kind::of(tag), Some(Cursor::rows(columns, rows, tag))),
+                Execution::Rows { columns, rows, tag } => {
+                    (StatementKind::from_tag(tag), Some(Cursor::rows(columns, rows, tag)))
+                }
             },
         };
         if let Some(mut cursor) = cursor {

@@ -55,7 +55,7 @@ pub(crate) fn startup_packet(buffer: &mut BytesMut) -> Result<Option<Bytes>> {
 }
 
 /// Returns the number of bytes needed to complete the first frame, or 0 if its length is unknown or invalid.
-pub(crate) fn missing(buffer: &BytesMut, limit: usize) -> usize {
+pub(crate) fn missing_bytes(buffer: &BytesMut, limit: usize) -> usize {
     match &buffer[..] {
         &[_, a, b, c, d, ..] => {
             body_length([a, b, c, d], limit).map_or(0, |len| (5 + len).saturating_sub(buffer.len()))
@@ -304,7 +304,7 @@ mod tests {
         while let Ok(Some(frame)) = frame(&mut buffer, 1 << 20) {
             let _ = frame.decode();
         }
-        let _ = missing(&buffer, 1 << 20);
+        let _ = missing_bytes(&buffer, 1 << 20);
         let _ = startup_packet(&mut BytesMut::from(bytes));
     }
 
@@ -312,13 +312,13 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(2_000))]
 
         #[test]
-        fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..256)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..256)) {
             drain(&bytes);
         }
 
         /// Uses frames with a valid header and an arbitrary body, both complete and truncated.
         #[test]
-        fn no_body_panics(
+        fn arbitrary_bodies_do_not_panic(
             tag in prop::sample::select(&b"BCDEFHPQSXcdfp"[..]),
             body in prop::collection::vec(prop_oneof![Just(0u8), Just(1), Just(0xff), any::<u8>()], 0..128),
             cut in 0usize..140,
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_are_checked_before_anything_else() {
+    fn rejects_invalid_length_before_reading_body() {
         for (len, kind) in [
             (3i32, ErrorKind::ProtocolViolation),
             (-1, ErrorKind::ProtocolViolation),

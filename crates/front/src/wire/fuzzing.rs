@@ -4,7 +4,7 @@
 //! Each property derives messages and corruptions from a byte string. One harness thus serves both tools, and a fuzzer
 //! finding can be pasted into a test unchanged. A property fails by panicking.
 
-use super::frontend::{Bind, Formats, Frame, Message, Target, frame, missing, startup_packet};
+use super::frontend::{Bind, Formats, Frame, Message, Target, frame, missing_bytes, startup_packet};
 use super::startup::parameters;
 use crate::cells::Cell;
 use crate::encode::{Format, write_binary};
@@ -16,9 +16,9 @@ use bytes::BytesMut;
 const LIMIT: usize = 1 << 16;
 
 /// Derives random choices from input bytes. Yields zeros, the simplest choices, once the input is exhausted.
-struct Draw<'a>(&'a [u8]);
+struct ChoiceSource<'a>(&'a [u8]);
 
-impl Draw<'_> {
+impl ChoiceSource<'_> {
     fn byte(&mut self) -> u8 {
         let Some((first, rest)) = self.0.split_first() else { return 0 };
         self.0 = rest;
@@ -33,8 +33,8 @@ impl Draw<'_> {
         std::array::from_fn(|_| self.byte())
     }
 
-    fn bytes(&mut self, most: usize) -> Vec<u8> {
-        (0..self.below(most + 1)).map(|_| self.byte()).collect()
+    fn bytes(&mut self, max_len: usize) -> Vec<u8> {
+        (0..self.below(max_len + 1)).map(|_| self.byte()).collect()
     }
 
     fn text(&mut self) -> String {
@@ -43,7 +43,7 @@ impl Draw<'_> {
     }
 
     /// Applies random corruptions to `bytes`.
-    fn damage(&mut self, bytes: &mut Vec<u8>) {
+    fn corrupt(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..=self.below(3) {
             let at = usize::from(u16::from_be_bytes(self.array())) % (bytes.len() + 1);
             match self.below(6) {
@@ -108,15 +108,15 @@ fn framed(tag: u8, body: &[u8]) -> Vec<u8> {
 }
 
 /// Returns true for errors that decoding a well-framed message may return. The connection survives them.
-fn is_error_of_a_message(error: &Error) -> bool {
+fn is_recoverable_error(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::ProtocolViolation | ErrorKind::InvalidEncoding | ErrorKind::InvalidParameterValue)
 }
 
 /// Checks message decoding. A valid message round-trips, and any truncated or extended version is rejected with 08P01.
 /// A corrupted body yields a message or an error, and does not affect the next frame.
 pub fn messages(data: &[u8]) {
-    let mut draw = Draw(data);
-    let (tag, body, expected) = message(&mut draw);
+    let mut source = ChoiceSource(data);
+    let (tag, body, expected) = message(&mut source);
     let whole = Frame { tag, body: body.clone().into() };
     let decoded = whole.decode();
     assert!(decoded.as_ref().is_ok_and(|message| format!("{message:?}") == expected), "{decoded:?} is not {expected}");
@@ -138,37 +138,37 @@ pub fn messages(data: &[u8]) {
         }
     }
 
-    let mut damaged = body;
-    draw.damage(&mut damaged);
-    let mut buffer = BytesMut::from(&[framed(tag, &damaged), framed(b'S', &[])].concat()[..]);
+    let mut corrupted = body;
+    source.corrupt(&mut corrupted);
+    let mut buffer = BytesMut::from(&[framed(tag, &corrupted), framed(b'S', &[])].concat()[..]);
     let first = frame(&mut buffer, LIMIT).expect("valid frame").expect("complete frame");
-    assert_eq!(&first.body[..], &damaged[..]);
+    assert_eq!(&first.body[..], &corrupted[..]);
     if let Err(error) = first.decode() {
-        assert!(is_error_of_a_message(&error), "{error:?}");
+        assert!(is_recoverable_error(&error), "{error:?}");
     }
     let second = frame(&mut buffer, LIMIT).expect("valid frame").expect("complete frame");
     assert!(matches!(second.decode(), Ok(Message::Sync)) && buffer.is_empty());
 }
 
 /// Generates a message. Returns its tag, its body and the expected `Debug` form after decoding.
-fn message(draw: &mut Draw<'_>) -> (u8, Vec<u8>, String) {
+fn message(source: &mut ChoiceSource<'_>) -> (u8, Vec<u8>, String) {
     let body = Body::default();
-    let (name, other) = (draw.text(), draw.text());
+    let (name, other) = (source.text(), source.text());
     let expect = |message: Message<'_>| format!("{message:?}");
-    let target = |draw: &mut Draw<'_>| {
-        if draw.below(2) == 0 { (b'S', Target::Statement) } else { (b'P', Target::Portal) }
+    let target = |source: &mut ChoiceSource<'_>| {
+        if source.below(2) == 0 { (b'S', Target::Statement) } else { (b'P', Target::Portal) }
     };
-    let (tag, body, expected) = match draw.below(14) {
+    let (tag, body, expected) = match source.below(14) {
         0 => (b'Q', body.text(&name), expect(Message::Query(&name))),
         1 => {
-            let types: Vec<u32> = (0..draw.below(5)).map(|_| u32::from_be_bytes(draw.array())).collect();
+            let types: Vec<u32> = (0..source.below(5)).map(|_| u32::from_be_bytes(source.array())).collect();
             let body = types.iter().fold(body.text(&name).text(&other).short(types.len()), |b, ty| b.int(*ty as i32));
             (b'P', body, expect(Message::Parse { name: &name, sql: &other, types }))
         }
         2..5 => {
-            let (given, wanted) = (draw.formats(), draw.formats());
+            let (given, wanted) = (source.formats(), source.formats());
             let values: Vec<Option<Vec<u8>>> =
-                (0..draw.below(5)).map(|_| (draw.below(4) > 0).then(|| draw.bytes(9))).collect();
+                (0..source.below(5)).map(|_| (source.below(4) > 0).then(|| source.bytes(9))).collect();
             let body = body.text(&name).text(&other).formats(&given).short(values.len());
             let body = values.iter().fold(body, |body, value| match value {
                 None => body.int(-1),
@@ -184,27 +184,27 @@ fn message(draw: &mut Draw<'_>) -> (u8, Vec<u8>, String) {
             (b'B', body.formats(&wanted), expect(Message::Bind(bind)))
         }
         5 => {
-            let (letter, target) = target(draw);
+            let (letter, target) = target(source);
             (b'D', body.raw(&[letter]).text(&name), expect(Message::Describe(target, &name)))
         }
         6 => {
-            let (letter, target) = target(draw);
+            let (letter, target) = target(source);
             (b'C', body.raw(&[letter]).text(&name), expect(Message::Close(target, &name)))
         }
         7 => {
-            let rows = i32::from_be_bytes(draw.array());
+            let rows = i32::from_be_bytes(source.array());
             let max_rows = usize::try_from(rows).unwrap_or(0);
             (b'E', body.text(&name).int(rows), expect(Message::Execute { portal: &name, max_rows }))
         }
         8 => (b'H', body, expect(Message::Flush)),
         9 => (b'X', body, expect(Message::Terminate)),
         10 => {
-            let data = draw.bytes(40);
+            let data = source.bytes(40);
             (b'd', body.raw(&data), expect(Message::CopyData(&data)))
         }
         11 => (b'c', body, expect(Message::CopyDone)),
         12 => (b'f', body.text(&name), expect(Message::CopyFail(&name))),
-        _ => (b'F', body.raw(&draw.bytes(20)), expect(Message::FunctionCall)),
+        _ => (b'F', body.raw(&source.bytes(20)), expect(Message::FunctionCall)),
     };
     (tag, body.0, expected)
 }
@@ -221,17 +221,17 @@ fn formats(codes: &[u16]) -> Formats {
 /// Checks framing. Any chunking yields the same frames, and the frames cover the input without overlap. The decoder
 /// reports when bytes are missing, and never waits for more than the limit.
 pub fn stream(data: &[u8]) {
-    let mut draw = Draw(data);
+    let mut source = ChoiceSource(data);
     let mut bytes = vec![];
-    for _ in 0..draw.below(6) {
-        let (tag, body, _) = message(&mut draw);
+    for _ in 0..source.below(6) {
+        let (tag, body, _) = message(&mut source);
         bytes.extend(framed(tag, &body));
     }
-    draw.damage(&mut bytes);
-    bytes.extend_from_slice(draw.0);
+    source.corrupt(&mut bytes);
+    bytes.extend_from_slice(source.0);
     let whole = frames(&bytes, &[bytes.len().max(1)]);
     assert_eq!(whole, frames(&bytes, &[1]));
-    assert_eq!(whole, frames(&bytes, &[1 + draw.below(7), 1 + draw.below(40)]));
+    assert_eq!(whole, frames(&bytes, &[1 + source.below(7), 1 + source.below(40)]));
 }
 
 /// Splits `bytes` into frames, feeding it in chunks of the given sizes. Also returns the error that ends the stream, if
@@ -251,12 +251,12 @@ fn frames(bytes: &[u8], sizes: &[usize]) -> (Vec<Vec<u8>>, Option<ErrorKind>) {
                 assert_eq!(bytes[taken..taken + all.len()], all);
                 taken += all.len();
                 if let Err(error) = frame.decode() {
-                    assert!(is_error_of_a_message(&error), "{error:?}");
+                    assert!(is_recoverable_error(&error), "{error:?}");
                 }
                 found.push(all);
             }
             Ok(None) => {
-                let lacking = missing(&buffer, LIMIT);
+                let lacking = missing_bytes(&buffer, LIMIT);
                 assert!(lacking <= LIMIT + 5 && (lacking > 0 || buffer.len() < 5));
                 if rest.is_empty() {
                     return (found, None);
@@ -272,9 +272,9 @@ fn frames(bytes: &[u8], sizes: &[usize]) -> (Vec<Vec<u8>>, Option<ErrorKind>) {
 /// Checks startup packets. Valid parameters round-trip, and corrupted packets fail only with errors that PostgreSQL
 /// also returns.
 pub fn startup(data: &[u8]) {
-    let mut draw = Draw(data);
+    let mut source = ChoiceSource(data);
     let settings: Vec<(String, String)> =
-        (0..draw.below(4)).map(|at| (format!("s{at}{}", draw.text()), draw.text())).collect();
+        (0..source.below(4)).map(|at| (format!("s{at}{}", source.text()), source.text())).collect();
     let mut body = Body::default().int(3 << 16).text("user").text("x");
     for (name, value) in &settings {
         body = body.text(name).text(value);
@@ -283,9 +283,9 @@ pub fn startup(data: &[u8]) {
     let (found, unknown) = parameters(&body[4..]).expect("valid packet");
     assert_eq!((found.user.as_str(), found.settings, unknown), ("x", settings, vec![]));
 
-    let mut damaged = [&(body.len() as i32 + 4).to_be_bytes()[..], &body].concat();
-    draw.damage(&mut damaged);
-    for bytes in [&damaged[..], draw.0] {
+    let mut corrupted = [&(body.len() as i32 + 4).to_be_bytes()[..], &body].concat();
+    source.corrupt(&mut corrupted);
+    for bytes in [&corrupted[..], source.0] {
         let mut buffer = BytesMut::from(bytes);
         match startup_packet(&mut buffer) {
             Ok(Some(packet)) => {
@@ -310,7 +310,7 @@ pub fn startup(data: &[u8]) {
 /// Checks parameter decoding. Any input yields either a value that round-trips in both formats, or an error of class
 /// 22, 0A000 or 54000.
 pub fn parameter(data: &[u8]) {
-    let mut draw = Draw(data);
+    let mut source = ChoiceSource(data);
     let scalars = [
         SqlType::Bool,
         SqlType::Int2,
@@ -334,44 +334,44 @@ pub fn parameter(data: &[u8]) {
         SqlType::Json,
         SqlType::Jsonb,
     ];
-    let scalar = scalars[draw.below(scalars.len())].clone();
-    let (ty, mut bytes) = match draw.below(4) {
+    let scalar = scalars[source.below(scalars.len())].clone();
+    let (ty, mut bytes) = match source.below(4) {
         0 => {
-            let mut body = Body::default().int(1).int(draw.below(2) as i32).int(scalar.pg_oid() as i32);
-            let count = draw.below(4);
+            let mut body = Body::default().int(1).int(source.below(2) as i32).int(scalar.pg_oid() as i32);
+            let count = source.below(4);
             body = body.int(count as i32).int(1);
             for _ in 0..count {
-                let value = binary(&mut draw, &scalar);
-                body = if draw.below(5) == 0 { body.int(-1) } else { body.int(value.len() as i32).raw(&value) };
+                let value = binary(&mut source, &scalar);
+                body = if source.below(5) == 0 { body.int(-1) } else { body.int(value.len() as i32).raw(&value) };
             }
             (SqlType::Array(Box::new(scalar)), body.0)
         }
-        _ => (scalar.clone(), binary(&mut draw, &scalar)),
+        _ => (scalar.clone(), binary(&mut source, &scalar)),
     };
     check_parameter(&ty, &bytes);
-    draw.damage(&mut bytes);
+    source.corrupt(&mut bytes);
     check_parameter(&ty, &bytes);
 }
 
 /// Generates bytes that approximate the binary format of `ty`.
-fn binary(draw: &mut Draw<'_>, ty: &SqlType) -> Vec<u8> {
+fn binary(source: &mut ChoiceSource<'_>, ty: &SqlType) -> Vec<u8> {
     match ty {
-        SqlType::Bool => vec![draw.byte()],
-        SqlType::Int2 => draw.array::<2>().to_vec(),
-        SqlType::Int4 | SqlType::Float4 | SqlType::Date => draw.array::<4>().to_vec(),
-        SqlType::Uuid | SqlType::Interval => draw.array::<16>().to_vec(),
+        SqlType::Bool => vec![source.byte()],
+        SqlType::Int2 => source.array::<2>().to_vec(),
+        SqlType::Int4 | SqlType::Float4 | SqlType::Date => source.array::<4>().to_vec(),
+        SqlType::Uuid | SqlType::Interval => source.array::<16>().to_vec(),
         SqlType::Numeric(_) => {
-            let digits = draw.below(12);
-            let body = Body::default().short(digits).short(draw.byte() as i8 as usize);
-            let body = body.short([0, 0x4000, 0xc000][draw.below(3)]).short(draw.below(40));
-            (0..digits).fold(body, |body, _| body.short(usize::from(u16::from_be_bytes(draw.array())) % 10_001)).0
+            let digits = source.below(12);
+            let body = Body::default().short(digits).short(source.byte() as i8 as usize);
+            let body = body.short([0, 0x4000, 0xc000][source.below(3)]).short(source.below(40));
+            (0..digits).fold(body, |body, _| body.short(usize::from(u16::from_be_bytes(source.array())) % 10_001)).0
         }
         SqlType::Jsonb => {
-            [&[1][..], [&b"{\"a\": [1e5, null]}"[..], b"[]", b"\"\\u00e9\"", b"-0"][draw.below(4)]].concat()
+            [&[1][..], [&b"{\"a\": [1e5, null]}"[..], b"[]", b"\"\\u00e9\"", b"-0"][source.below(4)]].concat()
         }
-        SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Json => draw.text().into_bytes(),
-        SqlType::Bytea => draw.bytes(20),
-        _ => draw.array::<8>().to_vec(),
+        SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Json => source.text().into_bytes(),
+        SqlType::Bytea => source.bytes(20),
+        _ => source.array::<8>().to_vec(),
     }
 }
 
@@ -423,8 +423,8 @@ mod tests {
 
     /// Returns the proptest configuration. `PROPTEST_CASES` overrides the number of cases.
     fn cases(default: u32) -> ProptestConfig {
-        let asked = std::env::var("PROPTEST_CASES").ok().and_then(|n| n.parse().ok());
-        ProptestConfig::with_cases(asked.unwrap_or(default))
+        let requested = std::env::var("PROPTEST_CASES").ok().and_then(|n| n.parse().ok());
+        ProptestConfig::with_cases(requested.unwrap_or(default))
     }
 
     proptest! {

@@ -9,11 +9,11 @@
 mod backend;
 mod channel;
 mod connection;
+mod copy_pipeline;
 mod extended;
 mod frontend;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
-mod intake;
 mod results;
 mod scram;
 mod server;

@@ -6,12 +6,12 @@
 use super::backend;
 use super::channel::canceled;
 use super::connection::Connection;
+use super::copy_pipeline::CopyPipeline;
 use super::frontend::{Formats, Message, violation};
-use super::intake::Intake;
 use super::stop::Stop;
 use crate::cells::{Cell, Column, columns_of};
 use crate::copy::{Decoder, encode};
-use crate::metrics::Kind;
+use crate::metrics::StatementKind;
 use atoll_model::{Error, ErrorKind, Result, Value};
 use atoll_ports::session::{BatchStream, Canceller, CopyFormat, CopyIn, CopyOptions, ResultColumn};
 use futures::StreamExt;
@@ -56,7 +56,7 @@ async fn next_batch(stream: &mut BatchStream, canceller: &Canceller) -> Option<R
 }
 
 /// Returns true if PostgreSQL appends a row count to this command tag.
-fn counted(tag: &str) -> bool {
+fn has_row_count(tag: &str) -> bool {
     !matches!(tag, "SHOW" | "EXPLAIN" | "CALL")
 }
 
@@ -110,10 +110,10 @@ impl Connection {
         }
         self.metrics.rows(sent as u64);
         if sent == limit {
-            backend::bare(&mut self.channel.out, backend::PORTAL_SUSPENDED);
+            backend::bodyless_message(&mut self.channel.out, backend::PORTAL_SUSPENDED);
             return Ok(Progress::Suspended);
         }
-        self.channel.complete(tag, counted(tag).then_some(sent as u64));
+        self.channel.complete(tag, has_row_count(tag).then_some(sent as u64));
         Ok(Progress::Finished)
     }
 
@@ -123,12 +123,12 @@ impl Connection {
         options: &CopyOptions,
         columns: &[ResultColumn],
         mut stream: BatchStream,
-    ) -> Result<Kind, Stop> {
+    ) -> Result<StatementKind, Stop> {
         let rows = self.copy_out_rows(options, columns, &mut stream).await?;
-        backend::bare(&mut self.channel.out, backend::COPY_DONE);
+        backend::bodyless_message(&mut self.channel.out, backend::COPY_DONE);
         self.metrics.rows(rows);
         self.channel.complete("COPY", Some(rows));
-        Ok(Kind::Copy)
+        Ok(StatementKind::Copy)
     }
 
     async fn copy_out_rows(
@@ -180,10 +180,10 @@ impl Connection {
     }
 
     /// Runs `COPY … FROM STDIN`.
-    pub(super) async fn copy_in(&mut self, copy: CopyIn) -> Result<Kind, Stop> {
+    pub(super) async fn copy_in(&mut self, copy: CopyIn) -> Result<StatementKind, Stop> {
         let rows = self.copy_in_rows(copy).await?;
         self.channel.complete("COPY", Some(rows));
-        Ok(Kind::Copy)
+        Ok(StatementKind::Copy)
     }
 
     async fn copy_in_rows(&mut self, copy: CopyIn) -> Result<u64, Stop> {
@@ -191,41 +191,43 @@ impl Connection {
         let (width, format) = (columns.len(), options.format);
         let mut decoder = Decoder::new(options, table, columns, schema)?.in_zone(self.session.zone());
         backend::copy_response(&mut self.channel.out, b'G', width, format);
-        self.channel.all_due();
+        self.channel.mark_all_due();
         self.channel.send_due().await?;
-        let mut intake = Intake::new(sink, self.workers.clone());
-        let read = self.copy_data(&mut decoder, &mut intake).await;
+        let mut pipeline = CopyPipeline::new(sink, self.workers.clone());
+        let read = self.copy_data(&mut decoder, &mut pipeline).await;
         // Wait for the batch in flight. Its error takes precedence because its rows came first, and no write may be
         // running when the transaction ends.
-        match self.channel.drive(&self.canceller, intake.settle()).await {
-            Ok(settled) => settled?,
+        match self.channel.drive(&self.canceller, pipeline.drain()).await {
+            Ok(result) => result?,
             Err(stop) => {
                 self.canceller.cancel();
-                let _ = intake.settle().await;
+                let _ = pipeline.drain().await;
                 return Err(stop);
             }
         }
         read?;
-        Ok(self.channel.drive(&self.canceller, intake.finish()).await??)
+        Ok(self.channel.drive(&self.canceller, pipeline.finish()).await??)
     }
 
     /// Reads and decodes COPY data until CopyDone, while the engine writes the previous batch.
-    async fn copy_data(&mut self, decoder: &mut Decoder, intake: &mut Intake) -> Result<(), Stop> {
+    async fn copy_data(&mut self, decoder: &mut Decoder, pipeline: &mut CopyPipeline) -> Result<(), Stop> {
         loop {
             let frame = self.channel.next_copy_frame(&self.canceller).await?;
             match frame.decode()? {
                 Message::CopyData(mut data) => {
                     while let Some(batch) = decoder.decode(&mut data)? {
-                        self.channel.drive(&self.canceller, intake.push(batch, decoder.context())).await??;
+                        self.channel.drive(&self.canceller, pipeline.push(batch, decoder.context())).await??;
                     }
                 }
                 Message::CopyDone => break,
-                Message::CopyFail(why) => {
-                    return Err(Error::new(ErrorKind::QueryCanceled, format!("COPY from stdin failed: {why}")).into());
+                Message::CopyFail(reason) => {
+                    return Err(
+                        Error::new(ErrorKind::QueryCanceled, format!("COPY from stdin failed: {reason}")).into()
+                    );
                 }
                 // Ignored, as in PostgreSQL. A client may send these before it learns that the statement is a COPY.
                 Message::Flush | Message::Sync => {}
-                Message::Terminate => return Err(Stop::Gone),
+                Message::Terminate => return Err(Stop::Disconnected),
                 _ => {
                     let message = format!("unexpected message type 0x{:02X} during COPY from stdin", frame.tag);
                     return Err(violation(message).into());
@@ -233,7 +235,7 @@ impl Connection {
             }
         }
         if let Some(batch) = decoder.finish()? {
-            self.channel.drive(&self.canceller, intake.push(batch, decoder.context())).await??;
+            self.channel.drive(&self.canceller, pipeline.push(batch, decoder.context())).await??;
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 //! Invariant: an unknown user goes through the full exchange, with a salt derived from the user name, and fails only at
 //! the end. The exchange does not reveal whether a user exists.
 
-use atoll_ports::scram::{ITERATIONS, KEY_LEN, NoRandomness, Verifier, hash, random, same, sign};
+use atoll_ports::scram::{ITERATIONS, KEY_LEN, NoRandomness, Verifier, constant_time_eq, hash, random, sign};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use std::num::NonZeroU32;
@@ -17,7 +17,7 @@ pub(super) enum ScramError {
     /// A message is malformed.
     Malformed(&'static str),
     /// The proof is incorrect, or the user does not exist.
-    Refused,
+    AuthenticationFailed,
 }
 
 /// The state of an exchange after the server-first message.
@@ -116,9 +116,9 @@ impl Exchange {
         let signature = sign(&self.verifier.stored_key, message.as_bytes());
         let mut client_key = proof;
         client_key.iter_mut().zip(signature).for_each(|(k, s)| *k ^= s);
-        let right = same(&hash(&client_key), &self.verifier.stored_key);
-        if !right || self.mock {
-            return Err(ScramError::Refused);
+        let is_valid = constant_time_eq(&hash(&client_key), &self.verifier.stored_key);
+        if !is_valid || self.mock {
+            return Err(ScramError::AuthenticationFailed);
         }
         Ok(format!("v={}", BASE64.encode(sign(&self.verifier.server_key, message.as_bytes()))))
     }
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_exchange_of_the_rfc() {
+    fn matches_rfc_7677_example() {
         let exchange = rfc();
         assert_eq!(
             exchange.server_first(),
@@ -151,11 +151,11 @@ mod tests {
     }
 
     #[test]
-    fn wrong_proofs_and_nonces_are_refused() {
+    fn rejects_wrong_proof_and_nonce() {
         let nonce = "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
         let proof = "dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=";
         let zero = BASE64.encode([0u8; 32]);
-        assert_eq!(rfc().finish(&format!("c=biws,r={nonce},p={zero}")), Err(ScramError::Refused));
+        assert_eq!(rfc().finish(&format!("c=biws,r={nonce},p={zero}")), Err(ScramError::AuthenticationFailed));
         for bad in [
             format!("c=biws,r={nonce}x,p={proof}"),
             format!("c=eSws,r={nonce},p={proof}"),
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn mock_users_always_fail_and_keep_their_salt() {
+    fn mock_salt_is_stable_per_user() {
         let verifier = mock_verifier(&[7; 32], "nobody");
         assert_eq!(verifier, mock_verifier(&[7; 32], "nobody"));
         assert_ne!(verifier.salt, mock_verifier(&[7; 32], "someone").salt);
@@ -176,7 +176,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_panics(first in "([npy],|p=x,)?,?(n=,)?(r=)?.{0,20}", last in "(c=biws,)?(r=)?.{0,30}(,p=)?.{0,50}") {
+        fn arbitrary_messages_do_not_panic(first in "([npy],|p=x,)?,?(n=,)?(r=)?.{0,20}", last in "(c=biws,)?(r=)?.{0,30}(,p=)?.{0,50}") {
             let verifier = mock_verifier(&[1; 32], "x");
             if let Ok(exchange) = Exchange::with_nonce(verifier, true, &first, "n") {
                 prop_assert!(exchange.finish(&last).is_err());

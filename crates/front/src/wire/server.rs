@@ -5,14 +5,14 @@
 
 use super::backend::{self, Severity};
 use super::channel::Channel;
-use super::startup::{Arrival, Start, start};
+use super::startup::{PendingConnection, StartupOutcome, start};
 use super::stop::Stop;
-use super::threads::{Place, Threads};
+use super::threads::{ThreadPlacement, Threads};
 use super::workers::Workers;
 use crate::access::Access;
 use crate::config::{FrontConfig, Limits, Tls};
-use crate::entrance::Entrance;
-use crate::metrics::{Open, StatementMetrics};
+use crate::listener::ClientListener;
+use crate::metrics::{GaugeGuard, StatementMetrics};
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::session::{Canceller, Database};
 use metrics::gauge;
@@ -33,9 +33,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Connections allowed beyond `max_connections`, for logins in progress and cancel requests.
-const MARGIN: usize = 128;
+const CONNECTION_MARGIN: usize = 128;
 /// Timeout for cancelled statements to stop at shutdown, and for sending a final error to a client.
-const FAREWELL: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// State shared by all wire protocol connections.
 pub(crate) struct Server {
@@ -47,7 +47,7 @@ pub(crate) struct Server {
     /// The runtime for long-running statements.
     pub(super) workers: Workers,
     /// Limits the number of sessions. Each holds one permit.
-    pub(super) places: Arc<Semaphore>,
+    pub(super) session_permits: Arc<Semaphore>,
     pub(super) access: Access,
     /// Limits the number of connections. Each holds one permit.
     connections: Arc<Semaphore>,
@@ -69,15 +69,15 @@ impl Server {
         shutdown: CancellationToken,
     ) -> io::Result<Self> {
         let limits = config.limits.clone();
-        let connections = limits.max_connections.saturating_add(MARGIN).min(Semaphore::MAX_PERMITS);
+        let connections = limits.max_connections.saturating_add(CONNECTION_MARGIN).min(Semaphore::MAX_PERMITS);
         Ok(Server {
-            places: Arc::new(Semaphore::new(limits.max_connections)),
+            session_permits: Arc::new(Semaphore::new(limits.max_connections)),
             limits: Arc::new(limits),
             metrics: Arc::new(StatementMetrics::new("sql")),
             tls: config.tls.as_ref().map(|Tls { sql, .. }| sql.clone()),
             mock_secret,
             shutdown,
-            workers: Workers::here(),
+            workers: Workers::current(),
             access,
             connections: Arc::new(Semaphore::new(connections)),
             threads: Threads::start(std::thread::available_parallelism()?)?,
@@ -104,8 +104,8 @@ impl Server {
     /// Cancels the session's statement if `secret` matches. As the protocol specifies, a mismatch is silently ignored.
     pub(super) fn cancel(&self, process_id: i32, secret: i32) {
         let found = self.cancellers.lock().get(&process_id).cloned();
-        if let Some((right, canceller)) = found
-            && right == secret
+        if let Some((expected, canceller)) = found
+            && expected == secret
         {
             canceller.cancel();
         }
@@ -121,13 +121,13 @@ impl Server {
     ///
     /// # Errors
     /// `TooManyConnections` if the connection limit has been reached.
-    fn admit<F>(&self, serving: impl FnOnce(Arc<Place>) -> F) -> Result<(), Error>
+    fn spawn_connection<F>(&self, serving: impl FnOnce(Arc<ThreadPlacement>) -> F) -> Result<(), Error>
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let permit = self.connections.clone().try_acquire_owned().map_err(|_| too_many())?;
-        self.threads.serve(&self.tasks, |place| {
-            let serving = serving(place);
+        self.threads.serve(&self.tasks, |placement| {
+            let serving = serving(placement);
             async move {
                 serving.await;
                 drop(permit);
@@ -144,31 +144,31 @@ pub(super) fn too_many() -> Error {
 }
 
 /// Accepts connections until shutdown, then waits for the open ones to finish or terminates them.
-pub(crate) async fn serve(entrance: Entrance, server: Arc<Server>) {
+pub(crate) async fn serve(listener: ClientListener, server: Arc<Server>) {
     let client = |socket: TcpStream, address| {
         // Deregister the socket from this thread's event loop, so that it can move to another.
         let Ok(socket) = socket.into_std() else { return };
         let shared = server.clone();
-        let serving = |place| async move {
+        let serving = |placement| async move {
             let Ok(socket) = TcpStream::from_std(socket) else { return };
-            connection(socket, address, shared, place).await;
+            connection(socket, address, shared, placement).await;
         };
         // A connection over the limit is closed immediately.
-        let _ = server.admit(serving);
+        let _ = server.spawn_connection(serving);
     };
-    entrance.admit(client).await;
+    listener.accept_until_shutdown(client).await;
     server.tasks.close();
     if timeout(server.limits.shutdown_grace, server.tasks.wait()).await.is_err() {
         server.cancel_all();
-        if timeout(FAREWELL, server.tasks.wait()).await.is_err() {
-            server.threads.end();
+        if timeout(CLOSE_TIMEOUT, server.tasks.wait()).await.is_err() {
+            server.threads.shut_down();
             server.tasks.wait().await;
         }
     }
 }
 
 /// Serves an accepted connection.
-async fn connection(socket: TcpStream, address: SocketAddr, server: Arc<Server>, place: Arc<Place>) {
+async fn connection(socket: TcpStream, address: SocketAddr, server: Arc<Server>, placement: Arc<ThreadPlacement>) {
     // Responses are already buffered, so Nagle's algorithm would only add latency.
     let _ = socket.set_nodelay(true);
     // Detect a dead client host within minutes.
@@ -176,69 +176,75 @@ async fn connection(socket: TcpStream, address: SocketAddr, server: Arc<Server>,
         socket2::TcpKeepalive::new().with_time(Duration::from_secs(120)).with_interval(Duration::from_secs(20));
     let _ = socket2::SockRef::from(&socket).set_tcp_keepalive(&keepalive);
     let deadline = Instant::now() + server.limits.authentication_timeout;
-    let arriving = Arrival::accept(socket, address, &server);
+    let arriving = PendingConnection::accept(socket, address, &server);
     let Ok(Ok(mut arrival)) = timeout_at(deadline, arriving).await else { return };
     match server.access.open().await {
-        Ok(database) => session(arrival, &*database, deadline, server, place).await,
+        Ok(database) => session(arrival, &*database, deadline, server, placement).await,
         Err(error) => {
             server.metrics.error(&error);
-            farewell(&mut arrival.stream, &error).await;
+            close_with_error(&mut arrival.stream, &error).await;
         }
     }
 }
 
 /// Sends a fatal error and shuts the stream down. Times out if the client does not respond.
-async fn farewell(client: &mut (impl AsyncWrite + Unpin), last_word: &Error) {
+async fn close_with_error(client: &mut (impl AsyncWrite + Unpin), error: &Error) {
     let mut out = Vec::new();
-    backend::error(&mut out, Severity::Fatal, last_word, None);
-    let orderly = async {
+    backend::error(&mut out, Severity::Fatal, error, None);
+    let graceful_close = async {
         client.write_all(&out).await?;
         client.shutdown().await
     };
     // The connection is closing, so errors cannot be reported.
-    let _ = timeout(FAREWELL, orderly).await;
+    let _ = timeout(CLOSE_TIMEOUT, graceful_close).await;
 }
 
 /// Authenticates a client and runs its session.
-async fn session(arrival: Arrival, database: &dyn Database, deadline: Instant, server: Arc<Server>, place: Arc<Place>) {
+async fn session(
+    arrival: PendingConnection,
+    database: &dyn Database,
+    deadline: Instant,
+    server: Arc<Server>,
+    placement: Arc<ThreadPlacement>,
+) {
     let address = arrival.client.address;
     let Ok(started) = timeout_at(deadline, start(arrival, database, &server)).await else { return };
     match started {
-        Ok(Start::Session(session, process_id, permit)) => {
-            let _leave = Leave {
+        Ok(StartupOutcome::Session(session, process_id, permit)) => {
+            let _guard = SessionGuard {
                 server: &server,
                 process_id,
-                _open: Open::new(gauge!("atoll_connections", "entrance" => "sql")),
+                _open: GaugeGuard::new(gauge!("atoll_connections", "entrance" => "sql")),
             };
-            session.run(place).await;
+            session.run(placement).await;
             drop(permit);
         }
-        Ok(Start::Cancelled) | Err((Stop::Gone, _)) => {}
+        Ok(StartupOutcome::Cancelled) | Err((Stop::Disconnected, _)) => {}
         Err((Stop::Fatal(error) | Stop::Failed { error, .. }, mut channel)) => {
             if error.kind() == ErrorKind::InvalidPassword {
                 tracing::info!(peer = %address, "{error}");
             }
             server.metrics.error(&error);
-            refuse(&mut channel, &error).await;
+            reject_login(&mut channel, &error).await;
         }
     }
 }
 
 /// Sends a fatal error after any buffered output, and closes the connection.
-async fn refuse(channel: &mut Channel, error: &Error) {
+async fn reject_login(channel: &mut Channel, error: &Error) {
     backend::error(&mut channel.out, Severity::Fatal, error, None);
-    channel.all_due();
+    channel.mark_all_due();
     channel.close().await;
 }
 
 /// Drop guard that unregisters a session, however its task ends.
-struct Leave<'a> {
+struct SessionGuard<'a> {
     server: &'a Server,
     process_id: i32,
-    _open: Open,
+    _open: GaugeGuard,
 }
 
-impl Drop for Leave<'_> {
+impl Drop for SessionGuard<'_> {
     fn drop(&mut self) {
         self.server.cancellers.lock().remove(&self.process_id);
     }

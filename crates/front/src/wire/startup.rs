@@ -30,10 +30,10 @@ const CANCEL_REQUEST: i32 = 80_877_102;
 /// The first byte of a TLS handshake. No valid startup packet is long enough to begin with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// Maximum size of a password or SASL message.
-const MAX_SASL: usize = 16 << 10;
+const MAX_SASL_BYTES: usize = 16 << 10;
 
 /// A connection whose startup packet or cancel request has been read.
-pub(super) struct Arrival {
+pub(super) struct PendingConnection {
     pub(super) stream: ClientStream,
     pub(super) client: Client,
     /// The startup packet or cancel request, without its length field.
@@ -43,7 +43,7 @@ pub(super) struct Arrival {
 }
 
 /// The outcome of a successful startup.
-pub(super) enum Start {
+pub(super) enum StartupOutcome {
     /// An established session, with its process ID and session permit.
     Session(Box<Connection>, i32, OwnedSemaphorePermit),
     /// The packet was a cancel request, and it has been processed.
@@ -55,12 +55,12 @@ pub(super) enum Start {
 /// # Errors
 /// Returns the failure together with the channel, so that the caller can report it to the client.
 pub(super) async fn start(
-    arrival: Arrival,
+    pending: PendingConnection,
     database: &dyn Database,
     server: &Server,
-) -> Result<Start, (Stop, Box<Channel>)> {
-    let Arrival { stream, client, packet, input } = arrival;
-    let mut channel = Box::new(Channel::new(stream, input, MAX_SASL, &server.shutdown));
+) -> Result<StartupOutcome, (Stop, Box<Channel>)> {
+    let PendingConnection { stream, client, packet, input } = pending;
+    let mut channel = Box::new(Channel::new(stream, input, MAX_SASL_BYTES, &server.shutdown));
     match negotiate(&mut channel, client, database, server, &packet).await {
         Ok(Some((session, process_id, permit))) => {
             channel.limit = server.limits.max_message_bytes;
@@ -77,22 +77,22 @@ pub(super) async fn start(
                 dirty: false,
                 skipping: false,
             };
-            Ok(Start::Session(Box::new(connection), process_id, permit))
+            Ok(StartupOutcome::Session(Box::new(connection), process_id, permit))
         }
-        Ok(None) => Ok(Start::Cancelled),
+        Ok(None) => Ok(StartupOutcome::Cancelled),
         Err(stop) => Err((stop, channel)),
     }
 }
 
-impl Arrival {
+impl PendingConnection {
     /// Negotiates TLS if the client requests it, and reads the startup packet.
     pub(super) async fn accept(socket: TcpStream, address: SocketAddr, server: &Server) -> Result<Self, Stop> {
         let mut first = [0u8];
         let mut stream = if socket.peek(&mut first).await? == 1 && first[0] == TLS_HANDSHAKE {
-            let tls = server.tls.clone().ok_or(Stop::Gone)?;
+            let tls = server.tls.clone().ok_or(Stop::Disconnected)?;
             let stream = TlsAcceptor::from(tls).accept(socket).await?;
             if stream.get_ref().1.alpn_protocol() != Some(b"postgresql") {
-                return Err(Stop::Gone);
+                return Err(Stop::Disconnected);
             }
             ClientStream::Tls(Box::new(stream))
         } else {
@@ -106,20 +106,20 @@ impl Arrival {
                     break packet;
                 }
                 if stream.read_buf(&mut input).await? == 0 {
-                    return Err(Stop::Gone);
+                    return Err(Stop::Disconnected);
                 }
             };
             let code = Fields::new(&packet).i32().map_err(Stop::Fatal)?;
             let asks_for_encryption = matches!(code, SSL_REQUEST | GSS_REQUEST);
             if !asks_for_encryption {
                 let client = Client { address, tls: matches!(stream, ClientStream::Tls(_)) };
-                return Ok(Arrival { stream, client, packet, input });
+                return Ok(PendingConnection { stream, client, packet, input });
             }
             match (stream, &server.tls) {
                 (ClientStream::Plain(mut socket), Some(tls)) if code == SSL_REQUEST => {
                     // Data received before the handshake is unencrypted and may have been injected, so reject it.
                     if !input.is_empty() {
-                        return Err(Stop::Gone);
+                        return Err(Stop::Disconnected);
                     }
                     socket.write_all(b"S").await?;
                     stream = ClientStream::Tls(Box::new(TlsAcceptor::from(tls.clone()).accept(socket).await?));
@@ -130,7 +130,7 @@ impl Arrival {
                 }
             }
         }
-        Err(Stop::Gone)
+        Err(Stop::Disconnected)
     }
 }
 
@@ -168,7 +168,7 @@ async fn negotiate(
     }
     authenticate(channel, client, database, server, &startup.user).await?;
     // Take a permit only after authentication, so that unauthenticated clients cannot exhaust the session limit.
-    let permit = server.places.clone().try_acquire_owned().map_err(|_| Stop::Fatal(too_many()))?;
+    let permit = server.session_permits.clone().try_acquire_owned().map_err(|_| Stop::Fatal(too_many()))?;
     let process_id = server.next_process_id();
     startup.process_id = process_id;
     let session = database.connect(startup).await.map_err(Stop::Fatal)?;
@@ -180,7 +180,7 @@ async fn negotiate(
     }
     backend::backend_key(&mut channel.out, process_id, secret);
     backend::ready(&mut channel.out, session.status());
-    channel.all_due();
+    channel.mark_all_due();
     Ok(Some((session, process_id, permit)))
 }
 
@@ -265,14 +265,14 @@ async fn authenticate(
         },
         Some(Credentials::NoPassword) | None => mock(),
     };
-    let refused = || {
+    let auth_failed = || {
         metrics::counter!("atoll_connections_refused_total", "reason" => "password").increment(1);
         let message = format!("password authentication failed for user \"{user}\"");
         Stop::Fatal(Error::new(ErrorKind::InvalidPassword, message))
     };
     let fatal = |error: ScramError| match error {
-        ScramError::Malformed(why) => Stop::Fatal(violation(why)),
-        ScramError::Refused => refused(),
+        ScramError::Malformed(reason) => Stop::Fatal(violation(reason)),
+        ScramError::AuthenticationFailed => auth_failed(),
     };
     let mut mechanisms = MECHANISM.as_bytes().to_vec();
     mechanisms.extend_from_slice(&[0, 0]);
@@ -302,11 +302,11 @@ async fn authenticate(
 
 /// Sends the buffered output and reads the client's SASL response.
 async fn sasl_message(channel: &mut Channel) -> Result<Bytes, Stop> {
-    channel.all_due();
+    channel.mark_all_due();
     let frame = channel.next_frame().await?;
     match frame.tag {
         b'p' => Ok(frame.body),
-        b'X' => Err(Stop::Gone),
+        b'X' => Err(Stop::Disconnected),
         tag => Err(Stop::Fatal(violation(format!("expected SASL response, got message type {tag}")))),
     }
 }
@@ -316,7 +316,7 @@ mod tests {
     use super::options;
 
     #[test]
-    fn command_line_options() {
+    fn parses_command_line_options() {
         let pair = |n: &str, v: &str| (n.to_string(), v.to_string());
         let text = "-c statement_timeout=5s -cgeqo=off  --search-path=a\\ b,c\\\\d";
         let want = vec![pair("statement_timeout", "5s"), pair("geqo", "off"), pair("search_path", "a b,c\\d")];

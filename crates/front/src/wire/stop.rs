@@ -11,7 +11,7 @@ pub(super) enum Stop {
     /// The error is sent to the client, and the connection is closed.
     Fatal(Error),
     /// The client has disconnected or is unreachable.
-    Gone,
+    Disconnected,
 }
 
 impl From<Error> for Stop {
@@ -23,7 +23,7 @@ impl From<Error> for Stop {
 impl From<io::Error> for Stop {
     /// Discards the I/O error, because it cannot be reported over a broken connection.
     fn from(_: io::Error) -> Self {
-        Stop::Gone
+        Stop::Disconnected
     }
 }
 

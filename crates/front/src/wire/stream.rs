@@ -19,13 +19,13 @@ impl ClientStream {
     ///
     /// # Errors
     /// Fails if no file descriptor or memory is available. The stream is then unchanged.
-    pub(super) fn follow(&mut self) -> io::Result<()> {
+    pub(super) fn reregister(&mut self) -> io::Result<()> {
         let socket = match self {
             ClientStream::Plain(socket) => socket,
             ClientStream::Tls(stream) => stream.get_mut().0,
         };
-        let same = SockRef::from(&*socket).try_clone()?;
-        *socket = TcpStream::from_std(same.into())?;
+        let duplicate = SockRef::from(&*socket).try_clone()?;
+        *socket = TcpStream::from_std(duplicate.into())?;
         Ok(())
     }
 }

@@ -28,22 +28,22 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Interval at which a thread measures its load.
-const TURN: Duration = Duration::from_millis(100);
+const TICK: Duration = Duration::from_millis(100);
 
 /// Consecutive ticks without idle time after which a thread counts as fully loaded, even if other processes leave it
 /// little CPU time.
-const RESTLESS: u32 = 10;
+const SATURATED_TICKS: u32 = 10;
 /// Ticks to wait after a migration before starting another, so that the loads of both threads can be measured.
-const SETTLING: u32 = 12;
+const COOLDOWN_TICKS: u32 = 12;
 
 // Loads are in thousandths of a CPU.
 
 /// Load above which a thread migrates connections to another.
-const FULL: u32 = 900;
+const OVERLOAD_THRESHOLD: u32 = 900;
 /// Minimum load difference between two threads for a migration.
-const UNEVEN: u32 = 200;
+const MIN_IMBALANCE: u32 = 200;
 /// Two threads are consolidated if their combined load is below this. New connections go to the first thread below it.
-const ROOM: u32 = 750;
+const CONSOLIDATION_THRESHOLD: u32 = 750;
 
 /// The pool of connection threads. Dropping it stops them.
 pub(super) struct Threads {
@@ -58,32 +58,32 @@ struct Thread {
     busy: Notify,
     load: AtomicU32,
     /// The number of ticks so far.
-    turn: AtomicUsize,
-    roll: Mutex<Roll>,
+    tick: AtomicUsize,
+    tick_state: Mutex<TickState>,
 }
 
 /// Tracks the connections that are active during a tick.
 #[derive(Default)]
-struct Roll {
+struct TickState {
     /// The number of active connections that stay on the thread.
     staying: usize,
-    leaving: Option<Leaving>,
+    planned_migration: Option<Migration>,
 }
 
 /// A planned migration: the target thread, the number of connections and their estimated load.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Leaving {
+struct Migration {
     to: usize,
     count: usize,
     load: u32,
 }
 
 /// The assignment of a connection to a thread.
-pub(super) struct Place {
+pub(super) struct ThreadPlacement {
     threads: Arc<[Thread]>,
-    at: AtomicUsize,
+    thread_index: AtomicUsize,
     /// The last tick in which the connection was active.
-    seen: AtomicUsize,
+    last_active_tick: AtomicUsize,
 }
 
 impl Threads {
@@ -96,62 +96,63 @@ impl Threads {
         let mut threads = Threads { all: Arc::new([]), stop: CancellationToken::new() };
         let mut all = Vec::with_capacity(count.get());
         for _ in 0..count.get() {
-            let (made, making) = mpsc::channel();
+            let (handle_tx, handle_rx) = mpsc::channel();
             let stop = threads.stop.clone();
             let body = move || {
                 // Create the runtime on its own thread, so that it is also dropped there on any failure.
                 let runtime = Builder::new_current_thread().enable_all().build();
-                let sent = made.send(runtime.as_ref().map(|runtime| runtime.handle().clone()).map_err(io::Error::kind));
+                let sent =
+                    handle_tx.send(runtime.as_ref().map(|runtime| runtime.handle().clone()).map_err(io::Error::kind));
                 if let (Ok(()), Ok(runtime)) = (sent, runtime) {
                     runtime.block_on(stop.cancelled());
                 }
             };
             std::thread::Builder::new().name("atoll-session".into()).stack_size(STACK_BYTES).spawn(body)?;
-            all.push(Thread::new(making.recv().map_err(io::Error::other)??));
+            all.push(Thread::new(handle_rx.recv().map_err(io::Error::other)??));
         }
         threads.all = all.into();
         for (me, thread) in threads.all.iter().enumerate() {
-            thread.handle.spawn(watch(threads.all.clone(), me));
+            thread.handle.spawn(monitor_load(threads.all.clone(), me));
         }
         Ok(threads)
     }
 
     /// Assigns a connection to a thread and spawns its task there, tracked by `tasks`.
-    pub(super) fn serve<F>(&self, tasks: &TaskTracker, serving: impl FnOnce(Arc<Place>) -> F)
+    pub(super) fn serve<F>(&self, tasks: &TaskTracker, serving: impl FnOnce(Arc<ThreadPlacement>) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let loads: Vec<_> = self.all.iter().map(Thread::load).collect();
-        let place = Arc::new(Place::new(self.all.clone(), welcoming(&loads)));
-        let serving = Box::pin(serving(place.clone()));
-        run(tasks.clone(), place, serving);
+        let placement = Arc::new(ThreadPlacement::new(self.all.clone(), choose_thread(&loads)));
+        let serving = Box::pin(serving(placement.clone()));
+        run(tasks.clone(), placement, serving);
     }
 
     /// Stops the threads and all tasks still running on them.
-    pub(super) fn end(&self) {
+    pub(super) fn shut_down(&self) {
         self.stop.cancel();
     }
 }
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        self.end();
+        self.shut_down();
     }
 }
 
 /// Runs a connection's task on its assigned thread, and respawns it there whenever the assignment changes.
-fn run(tasks: TaskTracker, place: Arc<Place>, mut serving: BoxFuture<'static, ()>) {
-    let at = place.at.load(Relaxed);
-    let thread = place.threads[at].handle.clone();
+fn run(tasks: TaskTracker, placement: Arc<ThreadPlacement>, mut serving: BoxFuture<'static, ()>) {
+    let at = placement.thread_index.load(Relaxed);
+    let thread = placement.threads[at].handle.clone();
     let next = tasks.clone();
     let task = async move {
         let served = poll_fn(|cx| match serving.as_mut().poll(cx) {
             Poll::Ready(()) => Poll::Ready(true),
-            Poll::Pending if place.at.load(Relaxed) == at => Poll::Pending,
+            Poll::Pending if placement.thread_index.load(Relaxed) == at => Poll::Pending,
             Poll::Pending => Poll::Ready(false),
         });
         if !served.await {
-            run(next, place, serving);
+            run(next, placement, serving);
         }
     };
     tasks.spawn_on(task, &thread);
@@ -164,8 +165,8 @@ impl Thread {
             connections: AtomicUsize::new(0),
             busy: Notify::new(),
             load: AtomicU32::new(0),
-            turn: AtomicUsize::new(0),
-            roll: Mutex::default(),
+            tick: AtomicUsize::new(0),
+            tick_state: Mutex::default(),
         }
     }
 
@@ -185,41 +186,41 @@ impl Thread {
 
     /// Starts a new tick. The callback receives the number of connections that were active in the previous tick, and
     /// returns the migration to perform, if any.
-    fn begin_turn(&self, leaving: impl FnOnce(usize) -> Option<Leaving>) -> Option<Leaving> {
-        let mut roll = self.roll.lock();
-        *roll = Roll { staying: 0, leaving: leaving(roll.staying) };
-        self.turn.fetch_add(1, Relaxed);
-        roll.leaving
+    fn begin_tick(&self, migration: impl FnOnce(usize) -> Option<Migration>) -> Option<Migration> {
+        let mut state = self.tick_state.lock();
+        *state = TickState { staying: 0, planned_migration: migration(state.staying) };
+        self.tick.fetch_add(1, Relaxed);
+        state.planned_migration
     }
 }
 
 /// Measures this thread's load on every tick and plans migrations.
-async fn watch(all: Arc<[Thread]>, me: usize) {
+async fn monitor_load(all: Arc<[Thread]>, me: usize) {
     let thread = &all[me];
-    let (mut before, mut restless, mut settling) = (0.0, 0, 0u32);
+    let (mut before, mut saturated_ticks, mut cooldown) = (0.0, 0, 0u32);
     loop {
         // A thread without clients may still have load, because connections to other servers do not migrate.
         if thread.connections.load(Relaxed) == 0 && thread.load() == 0 {
             thread.busy.notified().await;
         }
         let (began, then) = (Instant::now(), processor_time());
-        tokio::time::sleep(TURN).await;
-        let (now, turn) = (processor_time(), began.elapsed().as_secs_f64());
-        let [had, waited] = [0, 1].map(|part| now[part].saturating_sub(then[part]).as_secs_f64() / turn);
-        restless = if had + waited > 0.985 { restless + 1 } else { 0 };
-        let share = if restless < RESTLESS { had } else { 1.0 };
-        thread.load.store(learned(thread.load(), [before, share]), Relaxed);
+        tokio::time::sleep(TICK).await;
+        let (now, tick) = (processor_time(), began.elapsed().as_secs_f64());
+        let [running, waited] = [0, 1].map(|part| now[part].saturating_sub(then[part]).as_secs_f64() / tick);
+        saturated_ticks = if running + waited > 0.985 { saturated_ticks + 1 } else { 0 };
+        let share = if saturated_ticks < SATURATED_TICKS { running } else { 1.0 };
+        thread.load.store(smoothed_load(thread.load(), [before, share]), Relaxed);
         before = share;
         let loads: Vec<_> = all.iter().map(Thread::load).collect();
-        settling = settling.saturating_sub(1);
-        let leaving = |busy| leaving(&loads, me, busy).filter(|_| settling == 0);
-        if let Some(Leaving { to, count, load }) = thread.begin_turn(leaving) {
+        cooldown = cooldown.saturating_sub(1);
+        let migration = |busy| planned_migration(&loads, me, busy).filter(|_| cooldown == 0);
+        if let Some(Migration { to, count, load }) = thread.begin_tick(migration) {
             // Charge the load to the target now, so that other threads do not also choose it before it has measured the
             // increase.
             all[to].load.fetch_add(load, Relaxed);
             all[to].busy.notify_one();
             if count < usize::MAX {
-                settling = SETTLING;
+                cooldown = COOLDOWN_TICKS;
             }
         }
     }
@@ -227,82 +228,82 @@ async fn watch(all: Arc<[Thread]>, me: usize) {
 
 /// Updates the smoothed load from the CPU shares of the last two ticks. The load rises within two ticks but decays
 /// slowly, so that short pauses are ignored.
-fn learned(load: u32, [before, now]: [f64; 2]) -> u32 {
+fn smoothed_load(load: u32, [before, now]: [f64; 2]) -> u32 {
     (((before + now) * 500.0) as u32).max(load - load.div_ceil(8))
 }
 
 /// Returns this thread's total CPU time and run queue wait time.
 fn processor_time() -> [Duration; 2] {
     // Linux reports nanoseconds, or zeros if accounting is disabled (Documentation/scheduler/sched-stats.rst).
-    let told = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    let mut times = told.split(' ').map_while(|time| time.parse().ok().map(Duration::from_nanos));
+    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    let mut times = schedstat.split(' ').map_while(|time| time.parse().ok().map(Duration::from_nanos));
     match (times.next(), times.next()) {
-        (Some(had), Some(waited)) if !had.is_zero() => [had, waited],
+        (Some(running), Some(waited)) if !running.is_zero() => [running, waited],
         // If this clock is also unavailable, all loads are zero and the first thread serves every connection.
         _ => [clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map_or(Duration::ZERO, Duration::from), Duration::ZERO],
     }
 }
 
 /// Chooses the thread for a new connection.
-fn welcoming(loads: &[u32]) -> usize {
-    let free = loads.iter().position(|load| *load < ROOM);
+fn choose_thread(loads: &[u32]) -> usize {
+    let free = loads.iter().position(|load| *load < CONSOLIDATION_THRESHOLD);
     free.or_else(|| (0..loads.len()).min_by_key(|at| loads[*at])).unwrap_or(0)
 }
 
 /// Plans a migration away from thread `me`, which has `busy` active connections.
-fn leaving(loads: &[u32], me: usize, busy: usize) -> Option<Leaving> {
+fn planned_migration(loads: &[u32], me: usize, busy: usize) -> Option<Migration> {
     let load = loads[me];
-    if load > FULL {
+    if load > OVERLOAD_THRESHOLD {
         let to = (0..loads.len()).min_by_key(|at| loads[*at])?;
         let half = (load - loads[to]) / 2;
         // Moving the only active connection would just move the load.
         let count = (busy * half as usize).div_ceil(load as usize);
-        return (busy > 1 && half > UNEVEN / 2).then_some(Leaving { to, count, load: half });
+        return (busy > 1 && half > MIN_IMBALANCE / 2).then_some(Migration { to, count, load: half });
     }
-    let to = loads[..me].iter().position(|other| other + load < ROOM)?;
+    let to = loads[..me].iter().position(|other| other + load < CONSOLIDATION_THRESHOLD)?;
     // Idle connections migrate when they next become active.
-    Some(Leaving { to, count: usize::MAX, load: if busy > 0 { load } else { 0 } })
+    Some(Migration { to, count: usize::MAX, load: if busy > 0 { load } else { 0 } })
 }
 
-impl Place {
+impl ThreadPlacement {
     fn new(threads: Arc<[Thread]>, at: usize) -> Self {
         threads[at].enter();
-        Place { threads, at: AtomicUsize::new(at), seen: AtomicUsize::new(0) }
+        ThreadPlacement { threads, thread_index: AtomicUsize::new(at), last_active_tick: AtomicUsize::new(0) }
     }
 
     /// Migrates the task if its thread has planned a migration. Returns true if it did, in which case the caller must
     /// reregister the stream.
-    pub(super) async fn moved(&self) -> bool {
-        let thread = &self.threads[self.at.load(Relaxed)];
-        let turn = thread.turn.load(Relaxed);
-        if turn == self.seen.load(Relaxed) {
+    pub(super) async fn migrate_if_planned(&self) -> bool {
+        let thread = &self.threads[self.thread_index.load(Relaxed)];
+        let tick = thread.tick.load(Relaxed);
+        if tick == self.last_active_tick.load(Relaxed) {
             return false;
         }
-        self.seen.store(turn, Relaxed);
-        let Some(to) = thread.roll.lock().call() else { return false };
+        self.last_active_tick.store(tick, Relaxed);
+        let Some(to) = thread.tick_state.lock().record_active() else { return false };
         thread.leave();
         self.threads[to].enter();
-        self.at.store(to, Relaxed);
+        self.thread_index.store(to, Relaxed);
         // Yield once, so that `run` respawns the task on the new thread.
-        let mut there = false;
-        poll_fn(|_| if std::mem::replace(&mut there, true) { Poll::Ready(()) } else { Poll::Pending }).await;
+        let mut yielded = false;
+        poll_fn(|_| if std::mem::replace(&mut yielded, true) { Poll::Ready(()) } else { Poll::Pending }).await;
         true
     }
 }
 
-impl Drop for Place {
+impl Drop for ThreadPlacement {
     fn drop(&mut self) {
-        self.threads[self.at.load(Relaxed)].leave();
+        self.threads[self.thread_index.load(Relaxed)].leave();
     }
 }
 
-impl Roll {
+impl TickState {
     /// Records an active connection. Returns the target thread if it should migrate.
-    fn call(&mut self) -> Option<usize> {
-        match &mut self.leaving {
-            Some(leaving) if leaving.count > 0 => {
-                leaving.count -= 1;
-                Some(leaving.to)
+    fn record_active(&mut self) -> Option<usize> {
+        match &mut self.planned_migration {
+            Some(migration) if migration.count > 0 => {
+                migration.count -= 1;
+                Some(migration.to)
             }
             _ => {
                 self.staying += 1;
@@ -321,7 +322,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[test]
-    fn as_few_threads_as_the_load_needs() {
+    fn uses_only_as_many_threads_as_load_requires() {
         const ALL: usize = usize::MAX;
         // Each case is: loads, thread, active connections, and the expected (target, count, load).
         for (loads, me, busy, want) in [
@@ -336,34 +337,35 @@ mod tests {
             (&[400, 300, 0], 0, 4, None),
             (&[600, 300, 200], 2, 1, Some((1, ALL, 200))),
         ] {
-            let leaving = leaving(loads, me, busy).map(|leaving| (leaving.to, leaving.count, leaving.load));
-            assert_eq!(leaving, want, "{loads:?} {me} {busy}");
+            let migration =
+                planned_migration(loads, me, busy).map(|migration| (migration.to, migration.count, migration.load));
+            assert_eq!(migration, want, "{loads:?} {me} {busy}");
         }
         for (loads, want) in [([0, 0, 0], 0), ([700, 0, 0], 0), ([900, 100, 0], 1), ([900, 870, 880], 1)] {
-            assert_eq!(welcoming(&loads), want, "{loads:?}");
+            assert_eq!(choose_thread(&loads), want, "{loads:?}");
         }
-        let after = |turns: &[f64]| turns.windows(2).fold(0, |load, two| learned(load, [two[0], two[1]]));
+        let after = |ticks: &[f64]| ticks.windows(2).fold(0, |load, two| smoothed_load(load, [two[0], two[1]]));
         assert_eq!([after(&[0.0, 1.0]), after(&[0.0, 1.0, 0.95]), after(&[1.0, 1.0, 0.0, 0.0])], [500, 975, 765]);
         assert_eq!(after(&[[1.0; 2].as_slice(), &[0.0; 60]].concat()), 0);
-        let mut two = Roll { staying: 0, leaving: Some(Leaving { to: 7, count: 2, load: 0 }) };
-        assert_eq!([0; 3].map(|_| two.call()), [Some(7), Some(7), None]);
+        let mut two = TickState { staying: 0, planned_migration: Some(Migration { to: 7, count: 2, load: 0 }) };
+        assert_eq!([0; 3].map(|_| two.record_active()), [Some(7), Some(7), None]);
     }
 
     /// Replies to each byte with 1 if the task is on a different thread than it started on, and 0 otherwise.
-    async fn answer(stream: TcpStream, place: Arc<Place>) -> io::Result<()> {
+    async fn report_thread_changes(stream: TcpStream, placement: Arc<ThreadPlacement>) -> io::Result<()> {
         let mut stream = ClientStream::Plain(tokio::net::TcpStream::from_std(stream)?);
         let first = std::thread::current().id();
         loop {
             stream.read_u8().await?;
-            if place.moved().await {
-                stream.follow()?;
+            if placement.migrate_if_planned().await {
+                stream.reregister()?;
             }
             stream.write_u8(u8::from(std::thread::current().id() != first)).await?;
         }
     }
 
     #[test]
-    fn a_connection_moves_and_comes_back() -> io::Result<()> {
+    fn connection_migrates_and_returns() -> io::Result<()> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let mut client = TcpStream::connect(listener.local_addr()?)?;
         let (stream, _) = listener.accept()?;
@@ -377,11 +379,11 @@ mod tests {
         };
 
         let (threads, tasks) = (Threads::start(NonZeroUsize::MIN.saturating_add(1))?, TaskTracker::new());
-        threads.serve(&tasks, async |place| drop(answer(stream, place).await));
+        threads.serve(&tasks, async |placement| drop(report_thread_changes(stream, placement).await));
         assert!(!moved()?);
         // Retry, because the thread's own monitor may start a new tick and cancel the migration.
         while !moved()? {
-            threads.all[0].begin_turn(|_| Some(Leaving { to: 1, count: 1, load: 0 }));
+            threads.all[0].begin_tick(|_| Some(Migration { to: 1, count: 1, load: 0 }));
         }
         // The lightly loaded second thread is consolidated into the first.
         while moved()? {

@@ -25,7 +25,7 @@ pub(super) struct Workers(Handle);
 
 impl Workers {
     /// Uses the current runtime.
-    pub(super) fn here() -> Self {
+    pub(super) fn current() -> Self {
         Workers(Handle::current())
     }
 
@@ -41,13 +41,13 @@ impl Workers {
     pub(super) async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
         match self.spawn(work).await {
             Ok(done) => done,
-            Err(error) => gone(error).await,
+            Err(error) => handle_join_error(error).await,
         }
     }
 
     /// Wraps a session so that its longer statements run on the workers.
     pub(super) fn session(&self, session: Box<dyn Session>) -> Box<dyn Session> {
-        Box::new(RoamingSession { workers: self.clone(), canceller: session.canceller(), session: Some(session) })
+        Box::new(OffloadingSession { workers: self.clone(), canceller: session.canceller(), session: Some(session) })
     }
 
     fn execution(&self, execution: Execution) -> Execution {
@@ -81,7 +81,7 @@ impl Workers {
                 Some(batch) => Some((batch, (receiver, Some(task)))),
                 None => match task.await {
                     Ok(()) => None,
-                    Err(error) => gone(error).await,
+                    Err(error) => handle_join_error(error).await,
                 },
             }
         })
@@ -91,7 +91,7 @@ impl Workers {
 
 /// Handles a task that ended without a result. Propagates a panic. Otherwise the worker runtime is shutting down, so
 /// this waits for the current runtime to stop too.
-async fn gone<T>(error: JoinError) -> T {
+async fn handle_join_error<T>(error: JoinError) -> T {
     match error.try_into_panic() {
         Ok(panic) => std::panic::resume_unwind(panic),
         Err(_) => std::future::pending().await,
@@ -99,23 +99,23 @@ async fn gone<T>(error: JoinError) -> T {
 }
 
 /// A session wrapper that moves the session to the workers for longer statements.
-struct RoamingSession {
+struct OffloadingSession {
     workers: Workers,
     canceller: Arc<Canceller>,
     session: Option<Box<dyn Session>>,
 }
 
-impl RoamingSession {
-    fn here(&mut self) -> Result<&mut Box<dyn Session>> {
-        self.session.as_mut().ok_or_else(lost)
+impl OffloadingSession {
+    fn local(&mut self) -> Result<&mut Box<dyn Session>> {
+        self.session.as_mut().ok_or_else(session_lost)
     }
 
     /// Moves the session to the workers, runs `work` on it, and takes it back.
-    async fn there<T: Send + 'static>(
+    async fn offload<T: Send + 'static>(
         &mut self,
         work: impl for<'s> FnOnce(&'s mut dyn Session) -> BoxFuture<'s, Result<T>> + Send + 'static,
     ) -> Result<T> {
-        let mut session = self.session.take().ok_or_else(lost)?;
+        let mut session = self.session.take().ok_or_else(session_lost)?;
         let done = self.workers.run(async move {
             let outcome = work(&mut *session).await;
             (session, outcome)
@@ -127,37 +127,37 @@ impl RoamingSession {
 }
 
 /// Builds the error for using a session after an offloaded call was dropped.
-fn lost() -> Error {
+fn session_lost() -> Error {
     Error::internal("session was lost when a statement was abandoned")
 }
 
 #[dyn_async]
-impl Session for RoamingSession {
+impl Session for OffloadingSession {
     fn parse(&mut self, sql: &str) -> Result<Vec<Parsed>> {
-        self.here()?.parse(sql)
+        self.local()?.parse(sql)
     }
 
-    fn recall(&self, statement: &Parsed, param_types: &[Option<SqlType>]) -> Option<Arc<Prepared>> {
-        self.session.as_ref()?.recall(statement, param_types)
+    fn cached_prepared(&self, statement: &Parsed, param_types: &[Option<SqlType>]) -> Option<Arc<Prepared>> {
+        self.session.as_ref()?.cached_prepared(statement, param_types)
     }
 
-    fn prepares_at_once(&self, statement: &Parsed) -> bool {
-        self.session.as_ref().is_some_and(|s| s.prepares_at_once(statement))
+    fn can_prepare_inline(&self, statement: &Parsed) -> bool {
+        self.session.as_ref().is_some_and(|s| s.can_prepare_inline(statement))
     }
 
-    fn runs_at_once(&self, prepared: &Prepared) -> bool {
-        self.session.as_ref().is_some_and(|s| s.runs_at_once(prepared))
+    fn can_execute_inline(&self, prepared: &Prepared) -> bool {
+        self.session.as_ref().is_some_and(|s| s.can_execute_inline(prepared))
     }
 
     async fn prepare(&mut self, statement: Parsed, param_types: &[Option<SqlType>]) -> Result<Arc<Prepared>> {
-        if let Some(prepared) = self.recall(&statement, param_types) {
+        if let Some(prepared) = self.cached_prepared(&statement, param_types) {
             return Ok(prepared);
         }
-        if self.prepares_at_once(&statement) {
-            return self.here()?.prepare(statement, param_types).await;
+        if self.can_prepare_inline(&statement) {
+            return self.local()?.prepare(statement, param_types).await;
         }
         let param_types = param_types.to_vec();
-        self.there(move |session| Box::pin(async move { session.prepare(statement, &param_types).await })).await
+        self.offload(move |session| Box::pin(async move { session.prepare(statement, &param_types).await })).await
     }
 
     fn name_statement(&mut self, name: &str, prepared: Option<&Arc<Prepared>>) {
@@ -167,20 +167,20 @@ impl Session for RoamingSession {
     }
 
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
-        if self.runs_at_once(prepared) {
-            let execution = self.here()?.execute(prepared, params).await?;
+        if self.can_execute_inline(prepared) {
+            let execution = self.local()?.execute(prepared, params).await?;
             // The query may turn out to be larger than on its previous execution.
-            let has_grown = matches!(execution, Execution::Batches { .. }) && !self.runs_at_once(prepared);
+            let has_grown = matches!(execution, Execution::Batches { .. }) && !self.can_execute_inline(prepared);
             return Ok(if has_grown { self.workers.execution(execution) } else { execution });
         }
         let prepared = prepared.clone();
-        let execution = self.there(move |session| Box::pin(async move { session.execute(&prepared, params).await }));
+        let execution = self.offload(move |session| Box::pin(async move { session.execute(&prepared, params).await }));
         let execution = execution.await?;
         Ok(self.workers.execution(execution))
     }
 
     async fn sync(&mut self, failed: bool) -> Result<()> {
-        self.here()?.sync(failed).await
+        self.local()?.sync(failed).await
     }
 
     fn fail(&mut self) {

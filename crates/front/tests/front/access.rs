@@ -16,46 +16,46 @@ use tokio_postgres::{Client, NoTls};
 
 type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
-struct Nothing;
+struct StubProcess;
 
 #[atoll_macros::dyn_async]
-impl Process for Nothing {
+impl Process for StubProcess {
     async fn status(&self) -> serde_json::Value {
         serde_json::json!({ "node": 1 })
     }
 }
 
 /// A server whose database availability the test controls.
-struct Entrances {
+struct TestServer {
     handle: FrontHandle,
-    now: watch::Sender<Availability>,
+    availability: watch::Sender<Availability>,
     fake: Arc<Fake>,
 }
 
-impl Entrances {
-    async fn new(access_timeout: Duration) -> TestResult<Entrances> {
+impl TestServer {
+    async fn new(access_timeout: Duration) -> TestResult<TestServer> {
         Self::at("127.0.0.1:0", Fake::new(), access_timeout).await
     }
 
-    async fn at(address: &str, fake: Arc<Fake>, access_timeout: Duration) -> TestResult<Entrances> {
+    async fn at(address: &str, fake: Arc<Fake>, access_timeout: Duration) -> TestResult<TestServer> {
         let config = FrontConfig {
             sql_addr: address.parse()?,
             http_addrs: vec![address.parse()?],
             limits: Limits { access_timeout, ..Limits::default() },
             ..FrontConfig::default()
         };
-        let (now, database) = watch::channel(Ok(Arc::new(FakeDatabase(fake.clone())) as Arc<dyn Database>));
-        Ok(Entrances { handle: serve(config, database, Arc::new(Nothing)).await?, now, fake })
+        let (availability, database) = watch::channel(Ok(Arc::new(FakeDatabase(fake.clone())) as Arc<dyn Database>));
+        Ok(TestServer { handle: serve(config, database, Arc::new(StubProcess)).await?, availability, fake })
     }
 
     fn close(&self) {
         let why = Error::new(ErrorKind::CannotConnectNow, "there is no majority").hint("Wait.");
-        self.now.send_modify(|now| *now = Err(Unavailable::ForNow(why)));
+        self.availability.send_modify(|now| *now = Err(Unavailable::Temporary(why)));
     }
 
     async fn open_soon(&self) {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        self.now.send_modify(|now| *now = Ok(Arc::new(FakeDatabase(self.fake.clone()))));
+        self.availability.send_modify(|now| *now = Ok(Arc::new(FakeDatabase(self.fake.clone()))));
     }
 
     async fn connect(&self) -> Result<Client, tokio_postgres::Error> {
@@ -68,70 +68,70 @@ impl Entrances {
 }
 
 #[tokio::test]
-async fn clients_and_their_sessions_wait() -> TestResult {
-    let entrances = Entrances::new(Duration::from_secs(10)).await?;
-    let known = entrances.connect().await?;
-    let prepared = known.prepare("SELECT SERIES 1").await?;
-    entrances.close();
-    let (new, rows, ()) = tokio::join!(entrances.connect(), known.query(&prepared, &[]), entrances.open_soon());
+async fn clients_wait_until_database_is_available() -> TestResult {
+    let server = TestServer::new(Duration::from_secs(10)).await?;
+    let existing = server.connect().await?;
+    let prepared = existing.prepare("SELECT SERIES 1").await?;
+    server.close();
+    let (new, rows, ()) = tokio::join!(server.connect(), existing.query(&prepared, &[]), server.open_soon());
     assert_eq!(rows?.len(), 1);
     let new = new?;
     new.batch_execute("INSERT").await?;
-    entrances.close();
-    let (done, ()) = tokio::join!(known.batch_execute("INSERT"), entrances.open_soon());
+    server.close();
+    let (done, ()) = tokio::join!(existing.batch_execute("INSERT"), server.open_soon());
     done?;
-    assert_eq!(entrances.fake.committed.load(Ordering::SeqCst), 2);
-    assert_eq!(entrances.fake.sessions.load(Ordering::SeqCst), 2, "no client had to reconnect");
+    assert_eq!(server.fake.committed.load(Ordering::SeqCst), 2);
+    assert_eq!(server.fake.sessions.load(Ordering::SeqCst), 2, "no client had to reconnect");
     Ok(())
 }
 
 #[tokio::test]
-async fn nobody_waits_for_ever() -> TestResult {
-    let entrances = Entrances::new(Duration::from_millis(200)).await?;
-    let known = entrances.connect().await?;
-    entrances.close();
-    for error in [entrances.connect().await.err(), known.batch_execute("INSERT").await.err()] {
+async fn waiting_for_database_times_out() -> TestResult {
+    let server = TestServer::new(Duration::from_millis(200)).await?;
+    let existing = server.connect().await?;
+    server.close();
+    for error in [server.connect().await.err(), existing.batch_execute("INSERT").await.err()] {
         let error = error.ok_or("expected an error")?;
         let error = error.as_db_error().ok_or("expected a server error")?;
         assert_eq!((error.code(), error.message()), (&SqlState::CANNOT_CONNECT_NOW, "there is no majority"));
         assert!(error.hint().is_some());
     }
     // HTTP queries fail too, but `/status` still works.
-    let address = entrances.handle.http_addr();
+    let address = server.handle.http_addr();
     let body = r#"{"query": "SELECT 1"}"#;
     assert_eq!(request(address, "POST", "/query", &["Content-Type: application/json"], body).await.0, 503);
     assert_eq!(request(address, "GET", "/status", &[], "").await.0, 200);
-    entrances.open_soon().await;
-    known.batch_execute("INSERT").await?;
+    server.open_soon().await;
+    existing.batch_execute("INSERT").await?;
     Ok(())
 }
 
 /// A load balancer can check readiness immediately and without credentials. Liveness is reported separately.
 #[tokio::test]
-async fn readiness_is_told_at_once() -> TestResult {
-    let entrances = Entrances::new(Duration::from_secs(600)).await?;
-    let address = entrances.handle.http_addr();
+async fn readiness_check_responds_immediately() -> TestResult {
+    let server = TestServer::new(Duration::from_secs(600)).await?;
+    let address = server.handle.http_addr();
     let ask = async |path| request(address, "GET", path, &["Host: anything"], "").await;
     let ok = (200, r#"{"status":"ok"}"#.to_owned());
     assert_eq!((ask("/ready").await, ask("/health").await), (ok.clone(), ok.clone()));
-    entrances.close();
+    server.close();
     let (status, why) = tokio::time::timeout(Duration::from_secs(60), ask("/ready")).await?;
     let why: serde_json::Value = serde_json::from_str(&why)?;
     assert_eq!((status, &why["sqlstate"], &why["message"]), (503, &"57P03".into(), &"there is no majority".into()));
     assert_eq!(ask("/health").await, ok);
-    entrances.open_soon().await;
+    server.open_soon().await;
     assert_eq!(ask("/ready").await, ok);
     Ok(())
 }
 
 #[tokio::test]
-async fn nobody_waits_in_vain() -> TestResult {
-    let entrances = Entrances::new(Duration::from_secs(600)).await?;
-    let known = entrances.connect().await?;
+async fn fails_immediately_when_unavailable_long_term() -> TestResult {
+    let server = TestServer::new(Duration::from_secs(600)).await?;
+    let existing = server.connect().await?;
     let why = Error::new(ErrorKind::CannotConnectNow, "it was removed");
-    entrances.now.send_modify(|now| *now = Err(Unavailable::ForLong(why)));
-    let told = async { [entrances.connect().await.err(), known.batch_execute("INSERT").await.err()] };
-    for error in tokio::time::timeout(Duration::from_secs(60), told).await? {
+    server.availability.send_modify(|now| *now = Err(Unavailable::Indefinite(why)));
+    let errors = async { [server.connect().await.err(), existing.batch_execute("INSERT").await.err()] };
+    for error in tokio::time::timeout(Duration::from_secs(60), errors).await? {
         let error = error.ok_or("expected an error")?;
         assert_eq!(error.as_db_error().map(|error| error.message()), Some("it was removed"));
     }
@@ -151,7 +151,7 @@ async fn no_client_logs_in_before_the_first_password_is_set() -> TestResult {
     };
     // As on a standalone server, the database's availability channel is closed.
     let database = atoll_front::always(Arc::new(FakeDatabase(fake.clone())));
-    let handle = serve(config, database, Arc::new(Nothing)).await?;
+    let handle = serve(config, database, Arc::new(StubProcess)).await?;
     let (status, why) = request(handle.http_addr(), "GET", "/ready", &[], "").await;
     assert!(status == 503 && why.contains("first password"), "{why}");
 
@@ -169,14 +169,14 @@ async fn no_client_logs_in_before_the_first_password_is_set() -> TestResult {
 }
 
 #[tokio::test]
-async fn nothing_listens_beyond_loopback_until_somebody_has_a_password() -> TestResult {
+async fn listens_on_loopback_only_until_a_role_has_a_password() -> TestResult {
     let fake = Fake::new();
     let password = std::mem::take(&mut *fake.alice.lock());
-    let entrances = Entrances::at("0.0.0.0:0", fake, Duration::from_secs(10)).await?;
-    let ports = [entrances.handle.sql_addr().port(), entrances.handle.http_addr().port()];
+    let server = TestServer::at("0.0.0.0:0", fake, Duration::from_secs(10)).await?;
+    let ports = [server.handle.sql_addr().port(), server.handle.http_addr().port()];
     // This address is served by a wildcard listener, but not by one on 127.0.0.1.
     let elsewhere = Ipv4Addr::new(127, 0, 0, 2);
-    let client = entrances.connect().await?;
+    let client = server.connect().await?;
     for port in ports {
         let refused =
             TcpStream::connect((elsewhere, port)).await.err().ok_or("expected the connection to be refused")?;
@@ -184,9 +184,9 @@ async fn nothing_listens_beyond_loopback_until_somebody_has_a_password() -> Test
     }
     // Another socket temporarily holds the port on one local address, so the wildcard bind fails at first.
     let other = TcpListener::bind((Ipv4Addr::new(127, 0, 0, 3), ports[0])).await?;
-    *entrances.fake.alice.lock() = password;
+    *server.fake.alice.lock() = password;
     tokio::time::sleep(Duration::from_millis(1500)).await;
-    entrances.connect().await?.batch_execute("INSERT").await?;
+    server.connect().await?.batch_execute("INSERT").await?;
     drop(other);
     for port in ports {
         let connected = async {
@@ -197,6 +197,6 @@ async fn nothing_listens_beyond_loopback_until_somebody_has_a_password() -> Test
         tokio::time::timeout(Duration::from_secs(10), connected).await?;
     }
     client.batch_execute("INSERT").await?;
-    entrances.connect().await?.batch_execute("INSERT").await?;
+    server.connect().await?.batch_execute("INSERT").await?;
     Ok(())
 }

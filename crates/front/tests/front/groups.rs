@@ -1,6 +1,6 @@
 //! Tests of how HTTP presents the state that replica group drivers report.
 
-use crate::http::{JSON, ask, open};
+use crate::http::{JSON, open, request_json};
 use crate::request::request;
 use atoll_front::{Limits, Process};
 use atoll_macros::dyn_async;
@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A standalone server with the given replica groups.
-struct Grouped(Vec<GroupInfo>);
+struct ProcessWithGroups(Vec<GroupInfo>);
 
 #[dyn_async]
-impl Process for Grouped {
+impl Process for ProcessWithGroups {
     async fn status(&self) -> Value {
         json!({ "tables": 1 })
     }
@@ -66,35 +66,39 @@ fn shop() -> GroupInfo {
 }
 
 #[tokio::test]
-async fn the_only_group_needs_no_name() {
-    let (front, _fake) = open(Limits::default(), Arc::new(Grouped(vec![shop()]))).await;
-    let (_, status) = ask(&front, "GET", "/status", &[], "").await;
+async fn group_name_is_optional_with_one_group() {
+    let (front, _fake) = open(Limits::default(), Arc::new(ProcessWithGroups(vec![shop()]))).await;
+    let (_, status) = request_json(&front, "GET", "/status", &[], "").await;
     let shown = ["tables", "current_master", "master_is_original", "replicas"].map(|field| &status[field]);
     assert_eq!(json!(shown), json!([1, "m2", false, ["m1", "m3", "m4"]]));
     assert_eq!(status["groups"][0]["leader_since"], "1970-01-02T00:00:00+00:00");
 
     for (body, quorum) in [("{}", json!(["m4", "m2"])), (r#"{"operation":"read"}"#, json!(["m2"]))] {
-        let (_, answer) = ask(&front, "POST", "/select-quorum", &[JSON], body).await;
-        assert_eq!((&answer["quorum"], &answer["candidates"][2]["latency_us"]), (&quorum, &Value::Null), "{answer}");
+        let (_, response) = request_json(&front, "POST", "/select-quorum", &[JSON], body).await;
+        assert_eq!(
+            (&response["quorum"], &response["candidates"][2]["latency_us"]),
+            (&quorum, &Value::Null),
+            "{response}"
+        );
     }
     let elected = json!({
         "group": "shop", "policy": "bully", "before": null, "leader": "m3", "candidates": [{ "member": "m1", "score": "is down" }],
     });
-    assert_eq!(ask(&front, "POST", "/elect-leader", &[JSON], r#"{"policy":"bully"}"#).await, (200, elected));
+    assert_eq!(request_json(&front, "POST", "/elect-leader", &[JSON], r#"{"policy":"bully"}"#).await, (200, elected));
 
     let member = json!({ "member": "m4", "groups": [{
         "group": "shop", "name": "m4", "role": "follower", "lag": 2, "latency_us": 500, "uptime_s": 5, "crashes": 1, "problem": null,
     }] });
-    assert_eq!(ask(&front, "GET", "/metrics/m4", &[], "").await, (200, member));
-    let (code, unknown) = ask(&front, "GET", "/metrics/m5", &[], "").await;
+    assert_eq!(request_json(&front, "GET", "/metrics/m4", &[], "").await, (200, member));
+    let (code, unknown) = request_json(&front, "GET", "/metrics/m5", &[], "").await;
     assert!(code == 404 && unknown["hint"].to_string().contains("m1, m2, m3, m4"), "{unknown}");
 }
 
 #[tokio::test]
-async fn a_member_that_fails_to_apply_the_log_is_not_up() {
+async fn member_that_fails_to_apply_log_is_not_up() {
     let mut group = shop();
     group.members[2].problem = Some("a row is too large for site \"m3\"".into());
-    let (front, _fake) = open(Limits::default(), Arc::new(Grouped(vec![group]))).await;
+    let (front, _fake) = open(Limits::default(), Arc::new(ProcessWithGroups(vec![group]))).await;
     let (_, text) = request(front.http_addr(), "GET", "/metrics", &[], "").await;
     for line in [
         r#"atoll_member_up{group="shop",member="m3"} 0"#,
@@ -106,11 +110,11 @@ async fn a_member_that_fails_to_apply_the_log_is_not_up() {
 }
 
 #[tokio::test]
-async fn one_of_several_groups_does_not_answer() {
+async fn handles_unresponsive_group_among_several() {
     let problem = Some("its driver does not answer".into());
     let members = shop().members.into_iter().map(|member| MemberInfo { role: Role::Down, ..member }).collect();
     let silent = GroupInfo { name: "a \"b\"".into(), problem, leader: None, epoch: 0, members, ..shop() };
-    let (front, _fake) = open(Limits::default(), Arc::new(Grouped(vec![shop(), silent]))).await;
+    let (front, _fake) = open(Limits::default(), Arc::new(ProcessWithGroups(vec![shop(), silent]))).await;
     for (path, body, code) in [
         ("/select-quorum", "{}", 400),
         ("/select-quorum", r#"{"group":"shop"}"#, 200),
@@ -121,10 +125,10 @@ async fn one_of_several_groups_does_not_answer() {
         ("/elect-leader", r#"{"group":"shop"}"#, 200),
         ("/elect-leader", r#"{"group":"none"}"#, 404),
     ] {
-        let (answered, answer) = ask(&front, "POST", path, &[JSON], body).await;
-        assert_eq!(answered, code, "{path} {body}: {answer}");
+        let (status, response) = request_json(&front, "POST", path, &[JSON], body).await;
+        assert_eq!(status, code, "{path} {body}: {response}");
     }
-    assert_eq!(ask(&front, "POST", "/select-quorum", &["Host: evil.example"], "").await.0, 401);
+    assert_eq!(request_json(&front, "POST", "/select-quorum", &["Host: evil.example"], "").await.0, 401);
 
     let (_, text) = request(front.http_addr(), "GET", "/metrics", &[], "").await;
     for line in [

@@ -17,20 +17,20 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 /// A standalone server.
-struct Alone;
+struct StandaloneProcess;
 
 #[dyn_async]
-impl Process for Alone {
+impl Process for StandaloneProcess {
     async fn status(&self) -> Value {
         json!({ "sites": ["beijing"] })
     }
 }
 
 /// One node of a two-node cluster.
-struct Member;
+struct ClusterProcess;
 
 #[dyn_async]
-impl Process for Member {
+impl Process for ClusterProcess {
     async fn status(&self) -> Value {
         json!({ "node": 1 })
     }
@@ -68,7 +68,7 @@ impl Process for Member {
 }
 
 async fn front(limits: Limits) -> (FrontHandle, Arc<Fake>) {
-    open(limits, Arc::new(Alone)).await
+    open(limits, Arc::new(StandaloneProcess)).await
 }
 
 pub async fn open(limits: Limits, process: Arc<dyn Process>) -> (FrontHandle, Arc<Fake>) {
@@ -86,10 +86,10 @@ pub async fn open(limits: Limits, process: Arc<dyn Process>) -> (FrontHandle, Ar
 pub const JSON: &str = "Content-Type: application/json";
 
 async fn query(front: &FrontHandle, body: Value) -> (u16, Value) {
-    ask(front, "POST", "/query", &[JSON], &body.to_string()).await
+    request_json(front, "POST", "/query", &[JSON], &body.to_string()).await
 }
 
-pub async fn ask(front: &FrontHandle, method: &str, path: &str, headers: &[&str], body: &str) -> (u16, Value) {
+pub async fn request_json(front: &FrontHandle, method: &str, path: &str, headers: &[&str], body: &str) -> (u16, Value) {
     let (status, text) = request(front.http_addr(), method, path, headers, body).await;
     (status, serde_json::from_str(&text).unwrap())
 }
@@ -99,20 +99,20 @@ fn basic(pair: &str) -> String {
 }
 
 #[tokio::test]
-async fn rows_as_objects() {
+async fn returns_rows_as_objects() {
     let (front, _fake) = front(Limits::default()).await;
-    let (status, answer) = query(&front, json!({ "query": "SELECT SERIES 2" })).await;
+    let (status, response) = query(&front, json!({ "query": "SELECT SERIES 2" })).await;
     assert_eq!(status, 200);
     assert_eq!(
-        answer,
+        response,
         json!({
             "success": true, "message": "SELECT 2", "rows_affected": 2, "truncated": false,
             "data": [{ "n": 0, "t": null }, { "n": 1, "t": "row 1" }],
             "columns": [{ "name": "n", "type": "bigint" }, { "name": "t", "type": "text" }],
         })
     );
-    let (_, answer) = query(&front, json!({ "query": "SELECT TYPES" })).await;
-    let row = &answer["data"][0];
+    let (_, response) = query(&front, json!({ "query": "SELECT TYPES" })).await;
+    let row = &response["data"][0];
     for (key, want) in [
         ("int8", json!(i64::MAX)),
         ("float8", json!(1e15)),
@@ -127,7 +127,7 @@ async fn rows_as_objects() {
 }
 
 #[tokio::test]
-async fn parameters_and_transactions() {
+async fn binds_parameters_and_runs_request_as_one_transaction() {
     let (front, fake) = front(Limits::default()).await;
     for (ty, param, want) in [
         ("int4", json!(5), json!(5)),
@@ -136,42 +136,42 @@ async fn parameters_and_transactions() {
         ("numeric(10,2)", json!("12.5"), json!(12.5)),
         ("date", json!(null), json!(null)),
     ] {
-        let (status, answer) = query(&front, json!({ "query": format!("ECHO {ty}"), "params": [param] })).await;
-        assert_eq!((status, &answer["data"][0]["echo"]), (200, &want), "{answer}");
+        let (status, response) = query(&front, json!({ "query": format!("ECHO {ty}"), "params": [param] })).await;
+        assert_eq!((status, &response["data"][0]["echo"]), (200, &want), "{response}");
     }
-    let (status, answer) = query(&front, json!({ "query": "ECHO int4" })).await;
-    assert_eq!((status, &answer["sqlstate"]), (400, &json!("42P02")));
+    let (status, response) = query(&front, json!({ "query": "ECHO int4" })).await;
+    assert_eq!((status, &response["sqlstate"]), (400, &json!("42P02")));
     let (status, _) = query(&front, json!({ "query": "INSERT; INSERT" })).await;
     assert_eq!((status, fake.committed.load(Ordering::SeqCst)), (200, 2));
     let (status, _) = query(&front, json!({ "query": "INSERT; FAIL" })).await;
     assert_eq!((status, fake.committed.load(Ordering::SeqCst)), (409, 2));
-    let (status, answer) = query(&front, json!({ "query": "FAIL COMMIT" })).await;
-    assert_eq!((status, &answer["sqlstate"]), (409, &json!("40001")));
-    let (status, answer) = query(&front, json!({ "query": "BEGIN; INSERT" })).await;
-    assert_eq!((status, &answer["sqlstate"], fake.committed.load(Ordering::SeqCst)), (400, &json!("25001"), 2));
+    let (status, response) = query(&front, json!({ "query": "FAIL COMMIT" })).await;
+    assert_eq!((status, &response["sqlstate"]), (409, &json!("40001")));
+    let (status, response) = query(&front, json!({ "query": "BEGIN; INSERT" })).await;
+    assert_eq!((status, &response["sqlstate"], fake.committed.load(Ordering::SeqCst)), (400, &json!("25001"), 2));
     let (status, _) = query(&front, json!({ "query": "BEGIN; INSERT; COMMIT" })).await;
     assert_eq!((status, fake.committed.load(Ordering::SeqCst)), (200, 3));
 }
 
 #[tokio::test]
-async fn errors_have_all_their_parts() {
+async fn error_response_includes_all_fields() {
     let (front, _fake) = front(Limits::default()).await;
-    let (status, answer) = query(&front, json!({ "query": "FAIL" })).await;
+    let (status, response) = query(&front, json!({ "query": "FAIL" })).await;
     assert_eq!(status, 409);
     assert_eq!(
-        answer,
+        response,
         json!({
             "success": false, "message": "duplicate key value violates unique constraint \"t_pkey\"",
             "sqlstate": "23505", "code": "unique_violation",
             "detail": "Key (id)=(1) already exists.", "hint": "Use ON CONFLICT.",
         })
     );
-    let (status, answer) = query(&front, json!({ "query": "SELECT MISSING" })).await;
-    assert_eq!((status, &answer["position"]), (400, &json!(8)));
-    let (status, answer) = query(&front, json!({ "query": "COPY t FROM STDIN" })).await;
-    assert_eq!((status, &answer["success"]), (501, &json!(false)));
-    let (status, answer) = query(&front, json!({ "sql": "x" })).await;
-    assert_eq!((status, &answer["sqlstate"]), (422, &json!("08P01")));
+    let (status, response) = query(&front, json!({ "query": "SELECT MISSING" })).await;
+    assert_eq!((status, &response["position"]), (400, &json!(8)));
+    let (status, response) = query(&front, json!({ "query": "COPY t FROM STDIN" })).await;
+    assert_eq!((status, &response["success"]), (501, &json!(false)));
+    let (status, response) = query(&front, json!({ "sql": "x" })).await;
+    assert_eq!((status, &response["sqlstate"]), (422, &json!("08P01")));
     let addr = front.http_addr();
     for (method, path, headers, body, want) in [
         ("POST", "/query", &["Content-Type: application/json"][..], "{", 400),
@@ -187,29 +187,29 @@ async fn errors_have_all_their_parts() {
 }
 
 #[tokio::test]
-async fn limits_are_kept_and_told() {
+async fn enforces_and_reports_limits() {
     let limits = Limits {
         max_http_rows: 3,
         max_http_body_bytes: 1000,
-        max_http_answer_bytes: 2000,
+        max_http_response_bytes: 2000,
         http_timeout: Duration::from_millis(100),
         ..Limits::default()
     };
     let (front, fake) = front(limits).await;
-    let (status, answer) = query(&front, json!({ "query": "SELECT SERIES 10" })).await;
-    assert_eq!((status, &answer["truncated"], answer["data"].as_array().unwrap().len()), (200, &json!(true), 3));
+    let (status, response) = query(&front, json!({ "query": "SELECT SERIES 10" })).await;
+    assert_eq!((status, &response["truncated"], response["data"].as_array().unwrap().len()), (200, &json!(true), 3));
     let (status, _) = query(&front, json!({ "query": "SELECT ENDLESS" })).await;
     assert_eq!(status, 200);
     assert!(fake.dropped.load(Ordering::SeqCst));
-    let (status, answer) = query(&front, json!({ "query": "ECHO text", "params": ["x".repeat(2000)] })).await;
-    assert_eq!((status, &answer["success"]), (413, &json!(false)));
-    let (status, answer) = query(&front, json!({ "query": "SLEEP" })).await;
-    assert_eq!((status, &answer["sqlstate"]), (504, &json!("57014")));
+    let (status, response) = query(&front, json!({ "query": "ECHO text", "params": ["x".repeat(2000)] })).await;
+    assert_eq!((status, &response["success"]), (413, &json!(false)));
+    let (status, response) = query(&front, json!({ "query": "SLEEP" })).await;
+    assert_eq!((status, &response["sqlstate"]), (504, &json!("57014")));
     assert_eq!(fake.sessions.load(Ordering::SeqCst), 0);
 }
 
 #[tokio::test]
-async fn a_client_that_hangs_up_cancels_its_statement() {
+async fn client_disconnect_cancels_statement() {
     let (front, fake) = front(Limits::default()).await;
     let mut stream = TcpStream::connect(front.http_addr()).await.unwrap();
     let body = "{\"query\":\"SLEEP\"}";
@@ -228,7 +228,7 @@ async fn a_client_that_hangs_up_cancels_its_statement() {
 }
 
 #[tokio::test]
-async fn who_may_ask() {
+async fn authenticates_requests() {
     let (front, _fake) = front(Limits::default()).await;
     let addr = front.http_addr();
     let body = "{\"query\":\"INSERT\"}";
@@ -249,7 +249,7 @@ async fn who_may_ask() {
 }
 
 #[tokio::test]
-async fn status_health_metrics_description() {
+async fn serves_status_health_metrics_and_openapi() {
     let (front, _fake) = front(Limits::default()).await;
     let addr = front.http_addr();
     assert_eq!(
@@ -294,8 +294,8 @@ async fn status_health_metrics_description() {
 }
 
 #[tokio::test]
-async fn elections_are_for_superusers() {
-    let (front, _fake) = open(Limits::default(), Arc::new(Member)).await;
+async fn elections_require_superuser() {
+    let (front, _fake) = open(Limits::default(), Arc::new(ClusterProcess)).await;
     let elected = json!({
         "policy": "seer", "nominee": 2, "outcome": "2 is nominated", "candidates": [{ "node": 1, "score": "is slow" }],
     });
@@ -312,26 +312,26 @@ async fn elections_are_for_superusers() {
         (&["Host: evil.example"], "", 401),
         (&[&alice], "", 403),
     ] {
-        let answer = ask(&front, "POST", "/elect-leader", headers, body).await;
-        assert_eq!(answer.0, status, "{headers:?} {body}: {}", answer.1);
-        assert!(status != 200 || answer.1 == elected, "{}", answer.1);
+        let response = request_json(&front, "POST", "/elect-leader", headers, body).await;
+        assert_eq!(response.0, status, "{headers:?} {body}: {}", response.1);
+        assert!(status != 200 || response.1 == elected, "{}", response.1);
     }
 }
 
 #[tokio::test]
-async fn a_token_does_for_a_password_until_that_changes() {
+async fn token_is_valid_until_password_changes() {
     let (front, fake) = front(Limits::default()).await;
     let alice = basic("alice:sécret");
     let insert = async |token: &str| {
         let headers = [JSON, &format!("Authorization: Bearer {token}")];
-        ask(&front, "POST", "/query", &headers, r#"{"query":"INSERT"}"#).await.0
+        request_json(&front, "POST", "/query", &headers, r#"{"query":"INSERT"}"#).await.0
     };
-    let (status, answer) = ask(&front, "POST", "/tokens", &[&alice], "").await;
-    let token = answer["token"].as_str().unwrap();
-    assert_eq!((status, &answer["seconds"], insert(token).await), (200, &json!(3600), 200));
+    let (status, response) = request_json(&front, "POST", "/tokens", &[&alice], "").await;
+    let token = response["token"].as_str().unwrap();
+    assert_eq!((status, &response["seconds"], insert(token).await), (200, &json!(3600), 200));
     let bearer = format!("Authorization: bearer {token}");
-    assert_eq!(ask(&front, "GET", "/status", &["Host: atoll.example", &bearer], "").await.0, 200);
-    assert_eq!(ask(&front, "POST", "/elect-leader", &[&bearer], "").await.0, 403);
+    assert_eq!(request_json(&front, "GET", "/status", &["Host: atoll.example", &bearer], "").await.0, 200);
+    assert_eq!(request_json(&front, "POST", "/elect-leader", &[&bearer], "").await.0, 403);
     assert_eq!(insert(&token[1..]).await, 401);
 
     for (headers, body, status) in [
@@ -342,10 +342,10 @@ async fn a_token_does_for_a_password_until_that_changes() {
         (&[&*alice, JSON], r#"{"seconds":86401}"#, 400),
         (&[&*alice, JSON], r#"{"seconds":86400}"#, 200),
     ] {
-        let (answered, answer) = ask(&front, "POST", "/tokens", headers, body).await;
-        assert_eq!(answered, status, "{headers:?} {body}: {answer}");
+        let (actual_status, response) = request_json(&front, "POST", "/tokens", headers, body).await;
+        assert_eq!(actual_status, status, "{headers:?} {body}: {response}");
     }
-    let (_, brief) = ask(&front, "POST", "/tokens", &[&alice, JSON], r#"{"seconds":1}"#).await;
+    let (_, brief) = request_json(&front, "POST", "/tokens", &[&alice, JSON], r#"{"seconds":1}"#).await;
     let (brief, started) = (brief["token"].as_str().unwrap(), Instant::now());
     while insert(brief).await == 200 {
         assert!(started.elapsed() < Duration::from_secs(10), "the token should expire");
@@ -358,32 +358,33 @@ async fn a_token_does_for_a_password_until_that_changes() {
 }
 
 #[tokio::test]
-async fn timestamps_come_with_all_their_digits() {
-    let (front, _fake) = open(Limits::default(), Arc::new(Member)).await;
+async fn timestamps_keep_full_precision() {
+    let (front, _fake) = open(Limits::default(), Arc::new(ClusterProcess)).await;
     let first = i64::MAX - 1000;
-    assert_eq!(ask(&front, "GET", "/timestamp", &[], "").await, (200, json!({ "timestamps": [first] })));
-    let three = ask(&front, "POST", "/timestamp", &[JSON], r#"{"count":3}"#).await;
+    assert_eq!(request_json(&front, "GET", "/timestamp", &[], "").await, (200, json!({ "timestamps": [first] })));
+    let three = request_json(&front, "POST", "/timestamp", &[JSON], r#"{"count":3}"#).await;
     assert_eq!(three, (200, json!({ "timestamps": [first, first + 1, first + 2] })));
-    assert_eq!(ask(&front, "POST", "/timestamp", &[], "").await.0, 200);
+    assert_eq!(request_json(&front, "POST", "/timestamp", &[], "").await.0, 200);
     for count in [0, 1001] {
-        let (status, answer) = ask(&front, "POST", "/timestamp", &[JSON], &json!({ "count": count }).to_string()).await;
-        assert_eq!((status, &answer["sqlstate"]), (400, &json!("22023")), "{count}");
+        let (status, response) =
+            request_json(&front, "POST", "/timestamp", &[JSON], &json!({ "count": count }).to_string()).await;
+        assert_eq!((status, &response["sqlstate"]), (400, &json!("22023")), "{count}");
     }
-    assert_eq!(ask(&front, "GET", "/timestamp", &["Host: evil.example"], "").await.0, 401);
+    assert_eq!(request_json(&front, "GET", "/timestamp", &["Host: evil.example"], "").await.0, 401);
 }
 
 #[tokio::test]
-async fn figures_of_nodes() {
-    let (front, _fake) = open(Limits::default(), Arc::new(Member)).await;
-    let (status, node) = ask(&front, "GET", "/metrics/2", &[], "").await;
+async fn reports_node_metrics() {
+    let (front, _fake) = open(Limits::default(), Arc::new(ClusterProcess)).await;
+    let (status, node) = request_json(&front, "GET", "/metrics/2", &[], "").await;
     let expected = json!({
         "node": 2, "address": "n2:1", "state": "suspect", "coordinates": false, "leads": false, "lag": null,
         "round_trip_us": 1500, "uptime_s": 7, "crashes": 2, "load": 0.0, "apply_us": 3000,
     });
     assert_eq!((status, node), (200, expected));
     for name in ["3", "two", "02", "%22"] {
-        let (status, answer) = ask(&front, "GET", &format!("/metrics/{name}"), &[], "").await;
-        assert_eq!((status, &answer["hint"]), (404, &json!("The nodes of this cluster are 1, 2.")), "{name}");
+        let (status, response) = request_json(&front, "GET", &format!("/metrics/{name}"), &[], "").await;
+        assert_eq!((status, &response["hint"]), (404, &json!("The nodes of this cluster are 1, 2.")), "{name}");
     }
     let (_, text) = request(front.http_addr(), "GET", "/metrics", &[], "").await;
     for line in [
@@ -402,7 +403,7 @@ async fn figures_of_nodes() {
 }
 
 #[tokio::test]
-async fn a_database_by_itself_has_no_cluster() {
+async fn cluster_routes_fail_on_standalone_server() {
     let (front, _fake) = front(Limits::default()).await;
     for (method, path, status) in [
         ("POST", "/elect-leader", 409),
@@ -411,16 +412,16 @@ async fn a_database_by_itself_has_no_cluster() {
         ("POST", "/timestamp", 409),
         ("GET", "/metrics/1", 404),
     ] {
-        let (answered, answer) = ask(&front, method, path, &[], "").await;
-        assert_eq!(answered, status, "{method} {path}: {answer}");
-        assert!(answer["hint"].is_string(), "{answer}");
+        let (actual_status, response) = request_json(&front, method, path, &[], "").await;
+        assert_eq!(actual_status, status, "{method} {path}: {response}");
+        assert!(response["hint"].is_string(), "{response}");
     }
     let (_, text) = request(front.http_addr(), "GET", "/metrics", &[], "").await;
     assert!(!text.contains("atoll_node"), "{text}");
 }
 
 #[tokio::test]
-async fn a_slow_head_is_not_waited_for_at_shutdown() {
+async fn shutdown_does_not_wait_for_incomplete_headers() {
     let (front, _fake) = front(Limits { shutdown_grace: Duration::from_secs(1), ..Limits::default() }).await;
     let mut stream = TcpStream::connect(front.http_addr()).await.unwrap();
     stream.write_all(b"GET /health HT").await.unwrap();
@@ -431,15 +432,15 @@ async fn a_slow_head_is_not_waited_for_at_shutdown() {
 }
 
 #[tokio::test]
-async fn shutdown_gives_up_what_does_not_end() {
+async fn shutdown_aborts_running_requests() {
     let (front, fake) = front(Limits { shutdown_grace: Duration::from_millis(100), ..Limits::default() }).await;
     let addr = front.http_addr();
-    let asking = tokio::spawn(async move {
+    let pending_request = tokio::spawn(async move {
         request(addr, "POST", "/query", &["Content-Type: application/json"], "{\"query\":\"SLEEP\"}").await
     });
     tokio::time::sleep(Duration::from_millis(100)).await;
     front.shutdown().await;
-    asking.await.unwrap();
+    pending_request.await.unwrap();
     let started = Instant::now();
     while fake.sessions.load(Ordering::SeqCst) > 0 {
         assert!(started.elapsed() < Duration::from_secs(10), "the session should be closed");

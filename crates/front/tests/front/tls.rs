@@ -6,7 +6,7 @@
 mod client;
 
 use crate::fake::{Fake, FakeDatabase};
-use crate::raw::{self, Raw, V3, query, startup};
+use crate::raw::{self, RawClient, V3, query, startup};
 use atoll_front::{FrontConfig, FrontHandle, Process, Tls, always, serve};
 use client::{CERTIFICATE, KEY, encrypt};
 use std::sync::Arc;
@@ -34,25 +34,25 @@ async fn front() -> FrontHandle {
 }
 
 /// Logs in, runs a query, and checks that the response contains one of its rows.
-async fn ask(mut stream: TlsStream<TcpStream>) {
+async fn assert_query_succeeds(mut stream: TlsStream<TcpStream>) {
     stream
         .write_all(&[startup(V3, &[("user", "atoll")]), query("SELECT SERIES 3"), raw::message(b'X', &[])].concat())
         .await
         .unwrap();
-    let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer).await;
-    assert!(answer.windows(5).any(|w| w == b"row 2"), "{answer:?}");
+    let mut response = Vec::new();
+    let _ = stream.read_to_end(&mut response).await;
+    assert!(response.windows(5).any(|w| w == b"row 2"), "{response:?}");
 }
 
 #[tokio::test]
-async fn tls_by_request() {
+async fn negotiates_tls_with_ssl_request() {
     let front = front().await;
-    let mut raw = Raw::open(front.sql_addr()).await;
+    let mut raw = RawClient::open(front.sql_addr()).await;
     raw.send(&[8i32.to_be_bytes(), 80_877_103i32.to_be_bytes()].concat()).await;
     assert_eq!(raw.stream.read_u8().await.unwrap(), b'S');
-    ask(encrypt(raw.stream, None).await.unwrap()).await;
+    assert_query_succeeds(encrypt(raw.stream, None).await.unwrap()).await;
     // Plaintext sent together with the SSLRequest must not be treated as encrypted.
-    let mut raw = Raw::open(front.sql_addr()).await;
+    let mut raw = RawClient::open(front.sql_addr()).await;
     let injected = startup(V3, &[("user", "atoll")]);
     raw.send(&[&8i32.to_be_bytes()[..], &80_877_103i32.to_be_bytes(), &injected].concat()).await;
     let mut rest = Vec::new();
@@ -61,28 +61,28 @@ async fn tls_by_request() {
 }
 
 #[tokio::test]
-async fn tls_at_once() {
+async fn accepts_direct_tls() {
     let front = front().await;
     let stream = TcpStream::connect(front.sql_addr()).await.unwrap();
-    ask(encrypt(stream, Some(b"postgresql")).await.unwrap()).await;
+    assert_query_succeeds(encrypt(stream, Some(b"postgresql")).await.unwrap()).await;
     // A client that offers a different ALPN protocol is rejected.
     let stream = TcpStream::connect(front.sql_addr()).await.unwrap();
     assert!(encrypt(stream, Some(b"h2")).await.is_err());
 }
 
 #[tokio::test]
-async fn https() {
+async fn serves_https() {
     let front = front().await;
     let stream = TcpStream::connect(front.http_addr()).await.unwrap();
     let mut stream = encrypt(stream, None).await.unwrap();
     stream.write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await.unwrap();
-    let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer).await;
-    assert!(answer.starts_with(b"HTTP/1.1 200"));
+    let mut response = Vec::new();
+    let _ = stream.read_to_end(&mut response).await;
+    assert!(response.starts_with(b"HTTP/1.1 200"));
 }
 
 #[test]
-fn unusable_certificates_are_refused() {
+fn rejects_invalid_certificate_or_key() {
     assert!(Tls::from_pem(b"", KEY).is_err());
     assert!(Tls::from_pem(CERTIFICATE, b"").is_err());
     assert!(Tls::from_pem(CERTIFICATE, CERTIFICATE).is_err());

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use crate::fake::{Fake, FakeDatabase, one_of_each};
-use crate::raw::{Answer, Raw, V3, bind, describe, execute, message, parse, query, startup, sync};
+use crate::raw::{BackendMessage, RawClient, V3, bind, describe, execute, message, parse, query, startup, sync};
 use atoll_front::{FrontConfig, FrontHandle, Limits, Process, always, serve};
 use futures::{SinkExt, StreamExt, TryStreamExt, pin_mut};
 use std::sync::Arc;
@@ -48,16 +48,16 @@ async fn client() -> (FrontHandle, Arc<Fake>, Client) {
     (front, fake, client)
 }
 
-async fn eventually(what: &str, condition: impl Fn() -> bool) {
+async fn eventually(description: &str, condition: impl Fn() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < Duration::from_secs(10), "{what}");
+        assert!(started.elapsed() < Duration::from_secs(10), "{description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 #[tokio::test]
-async fn every_type_in_text() {
+async fn encodes_every_type_as_text() {
     let (_front, _fake, client) = client().await;
     let messages = client.simple_query("SELECT TYPES").await.unwrap();
     let Some(SimpleQueryMessage::Row(row)) = messages.iter().find(|m| matches!(m, SimpleQueryMessage::Row(_))) else {
@@ -69,7 +69,7 @@ async fn every_type_in_text() {
 }
 
 #[tokio::test]
-async fn every_type_in_binary() {
+async fn encodes_every_type_as_binary() {
     let (_front, _fake, client) = client().await;
     let row = client.query_one("SELECT TYPES", &[]).await.unwrap();
     assert!(row.get::<_, bool>("bool"));
@@ -87,7 +87,7 @@ async fn every_type_in_binary() {
 }
 
 #[tokio::test]
-async fn parameters_come_back() {
+async fn parameters_round_trip() {
     let (_front, _fake, client) = client().await;
     let row = client.query_one("ECHO bigint", &[&i64::MIN]).await.unwrap();
     assert_eq!(row.get::<_, i64>(0), i64::MIN);
@@ -98,7 +98,7 @@ async fn parameters_come_back() {
 }
 
 #[tokio::test]
-async fn long_results_arrive_whole() {
+async fn streams_large_results_completely() {
     let (_front, _fake, client) = client().await;
     let rows = client.query("SELECT SERIES 50000", &[]).await.unwrap();
     assert_eq!(rows.len(), 50_000);
@@ -108,7 +108,7 @@ async fn long_results_arrive_whole() {
 }
 
 #[tokio::test]
-async fn portals_give_rows_in_pieces() {
+async fn portals_return_rows_in_chunks() {
     let (_front, _fake, mut client) = client().await;
     let transaction = client.transaction().await.unwrap();
     let portal = transaction.bind("SELECT SERIES 2500", &[]).await.unwrap();
@@ -139,7 +139,7 @@ async fn errors_carry_their_fields() {
 }
 
 #[tokio::test]
-async fn positions_count_from_the_start_of_the_text() {
+async fn error_position_is_relative_to_whole_query() {
     let (_front, _fake, client) = client().await;
     let error = client.simple_query("NOTICE; SELECT MISSING").await.unwrap_err();
     let position = error.as_db_error().and_then(|e| e.position().cloned());
@@ -147,7 +147,7 @@ async fn positions_count_from_the_start_of_the_text() {
 }
 
 #[tokio::test]
-async fn a_simple_query_is_one_transaction() {
+async fn simple_query_is_one_transaction() {
     let (_front, fake, client) = client().await;
     client.batch_execute("INSERT; INSERT").await.unwrap();
     assert_eq!(fake.committed.load(Ordering::SeqCst), 2);
@@ -158,9 +158,9 @@ async fn a_simple_query_is_one_transaction() {
 }
 
 #[tokio::test]
-async fn a_failed_commit_replaces_the_completion() {
+async fn failed_commit_replaces_command_complete() {
     let (front, _fake) = front(Limits::default()).await;
-    let mut raw = Raw::ready(front.sql_addr()).await;
+    let mut raw = RawClient::ready(front.sql_addr()).await;
     assert_eq!(raw.tags(&query("FAIL COMMIT")).await, "EZ");
     let extended = [parse("", "FAIL COMMIT", &[]), bind("", "", &[]), execute("", 0), sync()].concat();
     assert_eq!(raw.tags(&extended).await, "12EZ");
@@ -168,10 +168,10 @@ async fn a_failed_commit_replaces_the_completion() {
 }
 
 #[tokio::test]
-async fn a_transaction_block_fails_and_ends() {
+async fn failed_transaction_block_requires_rollback() {
     let (front, _fake) = front(Limits::default()).await;
-    let mut raw = Raw::ready(front.sql_addr()).await;
-    let status = |answers: &[Answer]| answers.last().unwrap().body[0] as char;
+    let mut raw = RawClient::ready(front.sql_addr()).await;
+    let status = |messages: &[BackendMessage]| messages.last().unwrap().body[0] as char;
     raw.send(&query("BEGIN")).await;
     assert_eq!(status(&raw.until_ready().await), 'T');
     // An error that does not reach the engine also fails the block.
@@ -184,9 +184,9 @@ async fn a_transaction_block_fails_and_ends() {
 }
 
 #[tokio::test]
-async fn an_error_skips_to_sync() {
+async fn error_skips_messages_until_sync() {
     let (front, fake) = front(Limits::default()).await;
-    let mut raw = Raw::ready(front.sql_addr()).await;
+    let mut raw = RawClient::ready(front.sql_addr()).await;
     let insert = [parse("", "INSERT", &[]), bind("", "", &[]), execute("", 0)].concat();
     let fail = [parse("", "FAIL", &[]), bind("", "", &[]), execute("", 0)].concat();
     let pipeline = [insert.clone(), fail, insert.clone(), sync(), insert, sync()].concat();
@@ -198,9 +198,9 @@ async fn an_error_skips_to_sync() {
 }
 
 #[tokio::test]
-async fn flush_sends_answers_and_errors() {
+async fn flush_sends_responses_and_errors() {
     let (front, _fake) = front(Limits::default()).await;
-    let mut raw = Raw::ready(front.sql_addr()).await;
+    let mut raw = RawClient::ready(front.sql_addr()).await;
     let flush = message(b'H', &[]);
     raw.send(&[parse("", "ECHO int4", &[]), describe('S', ""), flush.clone()].concat()).await;
     let tags: Vec<char> = [raw.next().await, raw.next().await, raw.next().await].map(|a| a.unwrap().tag).into();
@@ -212,10 +212,10 @@ async fn flush_sends_answers_and_errors() {
 }
 
 #[tokio::test]
-async fn statements_and_portals_have_their_lives() {
+async fn statement_and_portal_lifecycle() {
     let limits = Limits { max_statements: 3, max_portals: 2, ..Limits::default() };
     let (front, _fake) = front(limits).await;
-    let mut raw = Raw::ready(front.sql_addr()).await;
+    let mut raw = RawClient::ready(front.sql_addr()).await;
     assert_eq!(raw.tags(&[parse("a", "ECHO int4", &[]), describe('S', "a"), sync()].concat()).await, "1tTZ");
     raw.send(&[parse("a", "INSERT", &[]), sync()].concat()).await;
     assert_eq!(raw.until_ready().await[0].sqlstate(), "42P05");
@@ -224,9 +224,9 @@ async fn statements_and_portals_have_their_lives() {
     raw.send(&[bind("", "a", &[]), sync()].concat()).await;
     assert_eq!(raw.until_ready().await[0].sqlstate(), "08P01");
     raw.send(&[bind("", "a", &["x"]), sync()].concat()).await;
-    let answers = raw.until_ready().await;
-    assert_eq!(answers[0].sqlstate(), "22P02");
-    assert_eq!(answers[0].field(b'W').as_deref(), Some("unnamed portal parameter $1"));
+    let messages = raw.until_ready().await;
+    assert_eq!(messages[0].sqlstate(), "22P02");
+    assert_eq!(messages[0].field(b'W').as_deref(), Some("unnamed portal parameter $1"));
     raw.send(&[execute("p", 0), sync()].concat()).await;
     assert_eq!(raw.until_ready().await[0].sqlstate(), "34000");
     // A portal without a result set can be executed only once.
@@ -260,18 +260,18 @@ async fn statements_and_portals_have_their_lives() {
 }
 
 #[tokio::test]
-async fn notices_and_settings_are_passed_on() {
+async fn forwards_notices_and_parameter_status() {
     let (front, _fake) = front(Limits::default()).await;
-    let mut raw = Raw::ready(front.sql_addr()).await;
+    let mut raw = RawClient::ready(front.sql_addr()).await;
     raw.send(&query("NOTICE; SET here")).await;
-    let answers = raw.until_ready().await;
-    assert_eq!(answers.iter().map(|a| a.tag).collect::<String>(), "NCCSZ");
-    assert_eq!(answers[0].field(b'M').as_deref(), Some("watch out"));
-    assert_eq!(answers[3].text(), "application_name\0here");
+    let messages = raw.until_ready().await;
+    assert_eq!(messages.iter().map(|a| a.tag).collect::<String>(), "NCCSZ");
+    assert_eq!(messages[0].field(b'M').as_deref(), Some("watch out"));
+    assert_eq!(messages[3].text(), "application_name\0here");
 }
 
 #[tokio::test]
-async fn copy_in_both_formats() {
+async fn copy_in_accepts_text_and_csv() {
     let (_front, fake, client) = client().await;
     let sink = client.copy_in("COPY t FROM STDIN").await.unwrap();
     pin_mut!(sink);
@@ -299,7 +299,7 @@ async fn copy_in_both_formats() {
 }
 
 #[tokio::test]
-async fn copy_in_many_rows_and_out_again() {
+async fn copy_in_batches_rows_and_copy_out_encodes_them() {
     let (_front, fake, client) = client().await;
     let sink = client.copy_in("COPY t FROM STDIN").await.unwrap();
     pin_mut!(sink);
@@ -327,9 +327,9 @@ async fn copy_in_many_rows_and_out_again() {
 }
 
 #[tokio::test]
-async fn copy_errors_name_the_place() {
+async fn copy_errors_report_line_and_column() {
     let (front, fake) = front(Limits::default()).await;
-    let mut raw = Raw::ready(front.sql_addr()).await;
+    let mut raw = RawClient::ready(front.sql_addr()).await;
     let data = |text: &str| message(b'd', text.as_bytes());
     for (input, sqlstate, context) in [
         ("1\tx\nx\ty\n", "22P02", "COPY t, line 2, column n: \"x\""),
@@ -338,10 +338,10 @@ async fn copy_errors_name_the_place() {
         ("99999999999999999999\tx\n", "22003", "COPY t, line 1, column n: \"99999999999999999999\""),
     ] {
         raw.send(&[query("COPY t FROM STDIN"), data(input), data("3\tafter\n"), message(b'c', &[])].concat()).await;
-        let answers = raw.until_ready().await;
-        assert_eq!(answers.iter().map(|a| a.tag).collect::<String>(), "GEZ");
-        assert_eq!(answers[1].sqlstate(), sqlstate);
-        assert_eq!(answers[1].field(b'W').as_deref(), Some(context));
+        let messages = raw.until_ready().await;
+        assert_eq!(messages.iter().map(|a| a.tag).collect::<String>(), "GEZ");
+        assert_eq!(messages[1].sqlstate(), sqlstate);
+        assert_eq!(messages[1].field(b'W').as_deref(), Some(context));
     }
     // In the extended protocol, the remaining data is skipped up to Sync.
     let start = [parse("", "COPY t FROM STDIN", &[]), bind("", "", &[]), execute("", 0)].concat();
@@ -359,7 +359,7 @@ async fn copy_errors_name_the_place() {
 }
 
 #[tokio::test]
-async fn a_cancel_request_needs_the_key() {
+async fn cancel_request_cancels_statement() {
     let (_front, fake, client) = client().await;
     let token = client.cancel_token();
     let sleep = tokio::spawn(async move { client.simple_query("SLEEP").await });
@@ -371,35 +371,35 @@ async fn a_cancel_request_needs_the_key() {
 }
 
 #[tokio::test]
-async fn a_wrong_cancel_key_does_nothing() {
+async fn wrong_cancel_key_is_ignored() {
     let (front, fake) = front(Limits::default()).await;
-    let mut raw = Raw::open(front.sql_addr()).await;
+    let mut raw = RawClient::open(front.sql_addr()).await;
     raw.send(&startup(V3, &[("user", "atoll")])).await;
-    let answers = raw.until_ready().await;
-    let key = &answers.iter().find(|a| a.tag == 'K').unwrap().body;
+    let messages = raw.until_ready().await;
+    let key = &messages.iter().find(|a| a.tag == 'K').unwrap().body;
     raw.send(&query("SLEEP")).await;
     let cancel =
         |secret: [u8; 4]| [&16i32.to_be_bytes()[..], &80_877_102i32.to_be_bytes(), &key[..4], &secret].concat();
     let right = [key[4], key[5], key[6], key[7]];
     let wrong = [key[4] ^ 1, key[5], key[6], key[7]];
-    Raw::open(front.sql_addr()).await.send(&cancel(wrong)).await;
+    RawClient::open(front.sql_addr()).await.send(&cancel(wrong)).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(fake.cancelled.load(Ordering::SeqCst), 0);
-    Raw::open(front.sql_addr()).await.send(&cancel(right)).await;
+    RawClient::open(front.sql_addr()).await.send(&cancel(right)).await;
     assert_eq!(raw.until_ready().await[0].sqlstate(), "57014");
 }
 
 #[tokio::test]
-async fn a_client_that_goes_away_takes_its_work_with_it() {
+async fn client_disconnect_cancels_work() {
     let (front, fake) = front(Limits::default()).await;
-    let mut raw = Raw::ready(front.sql_addr()).await;
+    let mut raw = RawClient::ready(front.sql_addr()).await;
     raw.send(&query("SLEEP")).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
     drop(raw);
     eventually("the session ends", || fake.sessions.load(Ordering::SeqCst) == 0).await;
     assert_eq!(fake.cancelled.load(Ordering::SeqCst), 1);
     // A client that does not read blocks an endless result, and its disconnect is still detected.
-    let mut raw = Raw::ready(front.sql_addr()).await;
+    let mut raw = RawClient::ready(front.sql_addr()).await;
     raw.send(&query("SELECT ENDLESS")).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
     drop(raw);
@@ -407,7 +407,7 @@ async fn a_client_that_goes_away_takes_its_work_with_it() {
 }
 
 #[tokio::test]
-async fn an_endless_result_can_be_cancelled() {
+async fn endless_result_can_be_cancelled() {
     let (_front, fake, client) = client().await;
     let token = client.cancel_token();
     let stream = client.query_raw("SELECT ENDLESS", Vec::<i32>::new()).await.unwrap();
@@ -426,7 +426,7 @@ async fn an_endless_result_can_be_cancelled() {
 }
 
 #[tokio::test]
-async fn passwords() {
+async fn authenticates_with_password() {
     let (front, _fake) = front(Limits::default()).await;
     connect(&front, "user=alice password=sécret").await.unwrap();
     for wrong in ["user=alice password=secret", "user=nobody password=secret"] {
@@ -438,7 +438,7 @@ async fn passwords() {
 }
 
 #[tokio::test]
-async fn too_many_connections() {
+async fn rejects_connections_over_limit() {
     let (front, fake) = front(Limits { max_connections: 2, ..Limits::default() }).await;
     let first = connect(&front, "user=atoll").await.unwrap();
     let _second = connect(&front, "user=atoll").await.unwrap();
@@ -452,11 +452,11 @@ async fn too_many_connections() {
 }
 
 #[tokio::test]
-async fn startup_packets_of_all_kinds() {
+async fn handles_startup_packet_variants() {
     let (front, _fake) = front(Limits::default()).await;
     let addr = front.sql_addr();
     // The server declines encryption with one byte, and the client continues in plaintext.
-    let mut raw = Raw::open(addr).await;
+    let mut raw = RawClient::open(addr).await;
     for code in [80_877_103i32, 80_877_104] {
         raw.send(&[8i32.to_be_bytes(), code.to_be_bytes()].concat()).await;
         assert_eq!(raw.stream.read_u8().await.unwrap(), b'N');
@@ -464,30 +464,30 @@ async fn startup_packets_of_all_kinds() {
     raw.send(&startup(V3, &[("user", "atoll")])).await;
     raw.until_ready().await;
     // A newer minor version and an unknown option.
-    let mut raw = Raw::open(addr).await;
+    let mut raw = RawClient::open(addr).await;
     raw.send(&startup(V3 + 2, &[("user", "atoll"), ("_pq_.x", "1")])).await;
-    let answers = raw.until_ready().await;
-    assert_eq!(answers[0], Answer { tag: 'v', body: [&[0, 3, 0, 0, 0, 0, 0, 1][..], b"_pq_.x\0"].concat() });
+    let messages = raw.until_ready().await;
+    assert_eq!(messages[0], BackendMessage { tag: 'v', body: [&[0, 3, 0, 0, 0, 0, 0, 1][..], b"_pq_.x\0"].concat() });
     for (packet, sqlstate) in [
         (startup(2 << 16, &[("user", "atoll")]), "0A000"),
         (startup(V3, &[]), "28000"),
         (startup(V3, &[("user", "atoll"), ("replication", "true")]), "0A000"),
     ] {
-        let mut raw = Raw::open(addr).await;
+        let mut raw = RawClient::open(addr).await;
         raw.send(&packet).await;
-        let answer = raw.next().await.unwrap();
-        assert_eq!((answer.sqlstate().as_str(), answer.field(b'S').as_deref()), (sqlstate, Some("FATAL")));
+        let response = raw.next().await.unwrap();
+        assert_eq!((response.sqlstate().as_str(), response.field(b'S').as_deref()), (sqlstate, Some("FATAL")));
         assert_eq!(raw.next().await, None);
     }
 }
 
 #[tokio::test]
-async fn hostile_streams_end_in_errors() {
+async fn malformed_input_returns_errors() {
     let limits = Limits { max_message_bytes: 100_000, ..Limits::default() };
     let (front, fake) = front(limits).await;
     let addr = front.sql_addr();
     // A malformed body causes an error, and the connection stays open.
-    let mut raw = Raw::ready(addr).await;
+    let mut raw = RawClient::ready(addr).await;
     for bytes in [
         message(b'P', b"x"),
         message(b'B', &[0, 0, 0xff, 0xff]),
@@ -510,15 +510,15 @@ async fn hostile_streams_end_in_errors() {
         (vec![b'Q', 0x7f, 0xff, 0xff, 0xff], "54000"),
         (message(b'p', b"x"), "08P01"),
     ] {
-        let mut raw = Raw::ready(addr).await;
+        let mut raw = RawClient::ready(addr).await;
         raw.send(&bytes).await;
-        let answer = raw.next().await.unwrap();
-        assert_eq!((answer.sqlstate().as_str(), answer.field(b'S').as_deref()), (sqlstate, Some("FATAL")));
+        let response = raw.next().await.unwrap();
+        assert_eq!((response.sqlstate().as_str(), response.field(b'S').as_deref()), (sqlstate, Some("FATAL")));
         assert_eq!(raw.next().await, None);
     }
     // Garbage instead of a startup packet.
     for noise in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 64], &[0xff; 64], &[0x16, 3, 1, 0, 1]] {
-        let mut raw = Raw::open(addr).await;
+        let mut raw = RawClient::open(addr).await;
         raw.send(noise).await;
         let _ = raw.stream.shutdown().await;
         let mut rest = Vec::new();
@@ -530,11 +530,11 @@ async fn hostile_streams_end_in_errors() {
 }
 
 #[tokio::test]
-async fn shutdown_says_goodbye() {
+async fn shutdown_notifies_clients() {
     let limits = Limits { shutdown_grace: Duration::from_millis(200), ..Limits::default() };
     let (front, fake) = front(limits).await;
-    let mut idle = Raw::ready(front.sql_addr()).await;
-    let mut busy = Raw::ready(front.sql_addr()).await;
+    let mut idle = RawClient::ready(front.sql_addr()).await;
+    let mut busy = RawClient::ready(front.sql_addr()).await;
     busy.send(&query("SLEEP")).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
     let stopping = front.shutdown();

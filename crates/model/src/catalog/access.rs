@@ -20,7 +20,7 @@ pub const BOOTSTRAP_ROLE: &str = "atoll";
 
 /// The role whose members may administer the cluster: manage sites, move fragments, run `VERIFY` and resolve in-doubt
 /// transactions.
-pub const ADMINISTRATORS: &str = "atoll_admin";
+pub const ADMIN_ROLE: &str = "atoll_admin";
 
 /// A role.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ pub struct Role {
     /// SCRAM-SHA-256 verifier, if a password is set.
     pub password: Option<String>,
     /// True if the role has the privileges of the roles that it belongs to without `SET ROLE`.
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     pub inherit: bool,
     /// True if the role can create, alter and drop non-superuser roles.
     #[serde(default)]
@@ -47,7 +47,7 @@ pub struct Role {
     pub valid_until: Option<i64>,
 }
 
-fn yes() -> bool {
+fn default_true() -> bool {
     true
 }
 
@@ -152,13 +152,13 @@ impl Privileges {
 
     /// Returns the union of the two sets.
     #[must_use]
-    pub fn and(self, other: Privileges) -> Privileges {
+    pub fn union(self, other: Privileges) -> Privileges {
         Privileges(self.0 | other.0)
     }
 
     /// Returns the intersection of the two sets.
     #[must_use]
-    pub fn both(self, other: Privileges) -> Privileges {
+    pub fn intersection(self, other: Privileges) -> Privileges {
         Privileges(self.0 & other.0)
     }
 
@@ -169,7 +169,7 @@ impl Privileges {
     }
 
     /// Returns true if `self` includes every privilege in `other`.
-    pub fn contain(self, other: Privileges) -> bool {
+    pub fn contains(self, other: Privileges) -> bool {
         self.0 & other.0 == other.0
     }
 
@@ -179,13 +179,13 @@ impl Privileges {
     }
 
     /// Looks up a privilege by its upper-case name.
-    pub fn named(name: &str) -> Option<Privileges> {
+    pub fn from_name(name: &str) -> Option<Privileges> {
         NAMES.iter().find(|(_, _, n)| *n == name).map(|(p, ..)| *p)
     }
 
     /// Iterates over the privileges in the set, yielding each with its ACL letter and its name.
-    pub fn each(self) -> impl Iterator<Item = (Privileges, char, &'static str)> {
-        NAMES.into_iter().filter(move |(p, ..)| self.contain(*p))
+    pub fn iter(self) -> impl Iterator<Item = (Privileges, char, &'static str)> {
+        NAMES.into_iter().filter(move |(p, ..)| self.contains(*p))
     }
 }
 
@@ -261,7 +261,8 @@ impl Catalog {
 
     /// Returns true if `role` may administer the cluster.
     pub fn is_administrator(&self, role: &str) -> bool {
-        self.is_superuser(role) || (self.roles.contains_key(ADMINISTRATORS) && self.acts_for(role, ADMINISTRATORS))
+        self.is_superuser(role)
+            || (self.roles.contains_key(ADMIN_ROLE) && self.has_privileges_of_role(role, ADMIN_ROLE))
     }
 
     /// Returns true if `role` satisfies [`Catalog::is_administrator`], or can switch to a role that does with
@@ -270,7 +271,7 @@ impl Catalog {
     /// CREATEROLE does not allow managing such a role, because setting its password or joining it would escalate
     /// privileges.
     pub fn may_become_administrator(&self, role: &str) -> bool {
-        self.reached(role, |_| true).into_iter().any(|other| other == ADMINISTRATORS || self.is_superuser(other))
+        self.reachable_roles(role, |_| true).into_iter().any(|other| other == ADMIN_ROLE || self.is_superuser(other))
     }
 
     /// Returns the owner of a table, view, sequence or endpoint.
@@ -312,7 +313,7 @@ impl Catalog {
     }
 
     /// Returns all privileges that can be granted on `object`.
-    pub fn privileges_on(&self, object: Securable) -> Privileges {
+    pub fn applicable_privileges(&self, object: Securable) -> Privileges {
         match object {
             Securable::Relation(id) if self.sequences.contains_key(&id) => Privileges::SEQUENCE,
             Securable::Relation(id) if self.endpoints.contains_key(&id) => Privileges::EXECUTE,
@@ -322,7 +323,7 @@ impl Catalog {
     }
 
     /// Returns the stored access control list of `object`, or `None` if it uses the default list.
-    pub fn stored_list(&self, object: Securable) -> Option<&Vec<AccessEntry>> {
+    pub fn stored_acl(&self, object: Securable) -> Option<&Vec<AccessEntry>> {
         match object {
             Securable::Relation(id) => self.access.lists.get(&id),
             Securable::Schema => self.access.schema.as_ref(),
@@ -331,8 +332,8 @@ impl Catalog {
 
     /// Returns the effective access control list of `object`. By default the owner has all privileges, and PUBLIC has
     /// USAGE on the schema.
-    pub fn list_of(&self, object: Securable) -> Vec<AccessEntry> {
-        if let Some(list) = self.stored_list(object) {
+    pub fn effective_acl(&self, object: Securable) -> Vec<AccessEntry> {
+        if let Some(list) = self.stored_acl(object) {
             return list.clone();
         }
         let owner = self.owner(object).to_owned();
@@ -342,7 +343,7 @@ impl Catalog {
             privileges,
             grantable: Privileges::NONE,
         };
-        let mut list = vec![entry(Some(owner.clone()), self.privileges_on(object))];
+        let mut list = vec![entry(Some(owner.clone()), self.applicable_privileges(object))];
         if object == Securable::Schema {
             list.insert(0, entry(None, Privileges::USAGE));
         }
@@ -350,40 +351,40 @@ impl Catalog {
     }
 
     /// Returns the roles whose privileges `role` has: the role itself and those that it belongs to through INHERIT.
-    pub fn acting_roles(&self, role: &str) -> BTreeSet<&str> {
-        self.reached(role, |through| self.roles.get(through).is_some_and(|r| r.inherit))
+    pub fn inherited_roles(&self, role: &str) -> BTreeSet<&str> {
+        self.reachable_roles(role, |through| self.roles.get(through).is_some_and(|r| r.inherit))
     }
 
     /// Returns true if `role` has the privileges of `other`.
-    pub fn acts_for(&self, role: &str, other: &str) -> bool {
-        role == other || self.is_superuser(role) || self.acting_roles(role).contains(other)
+    pub fn has_privileges_of_role(&self, role: &str, other: &str) -> bool {
+        role == other || self.is_superuser(role) || self.inherited_roles(role).contains(other)
     }
 
     /// Returns true if `role` can switch to `other` with `SET ROLE`.
     pub fn is_member(&self, role: &str, other: &str) -> bool {
-        role == other || self.is_superuser(role) || self.reached(role, |_| true).contains(other)
+        role == other || self.is_superuser(role) || self.reachable_roles(role, |_| true).contains(other)
     }
 
     /// Returns true if `role` can grant membership in `other`. This requires superuser status or the ADMIN OPTION.
-    pub fn may_give_membership(&self, role: &str, other: &str) -> bool {
+    pub fn can_grant_membership(&self, role: &str, other: &str) -> bool {
         let admin = |member: &str| self.access.members.get(other).and_then(|m| m.get(member)).is_some_and(|m| m.admin);
-        self.is_superuser(role) || self.reached(role, |_| true).into_iter().any(admin)
+        self.is_superuser(role) || self.reachable_roles(role, |_| true).into_iter().any(admin)
     }
 
     /// Returns `role` and all roles that it belongs to, directly or indirectly. A role's memberships are followed only
     /// if `through` returns true for it.
-    pub(super) fn reached(&self, role: &str, through: impl Fn(&str) -> bool) -> BTreeSet<&str> {
+    pub(super) fn reachable_roles(&self, role: &str, through: impl Fn(&str) -> bool) -> BTreeSet<&str> {
         let mut found = BTreeSet::new();
         let Some((role, _)) = self.roles.get_key_value(role) else { return found };
         found.insert(role.as_str());
-        let mut open = vec![role.as_str()];
-        while let Some(member) = open.pop() {
+        let mut pending = vec![role.as_str()];
+        while let Some(member) = pending.pop() {
             if !through(member) {
                 continue;
             }
             for (of, members) in &self.access.members {
                 if members.contains_key(member) && found.insert(of) {
-                    open.push(of);
+                    pending.push(of);
                 }
             }
         }
@@ -393,16 +394,16 @@ impl Catalog {
     /// Returns the privileges that `role` has on `object`.
     pub fn privileges_of(&self, role: &str, object: Securable) -> Privileges {
         if self.is_superuser(role) {
-            return self.privileges_on(object);
+            return self.applicable_privileges(object);
         }
-        let roles = self.acting_roles(role);
+        let roles = self.inherited_roles(role);
         let applies = |e: &&AccessEntry| e.grantee.as_deref().is_none_or(|g| roles.contains(g));
         let sum = |entries: &[AccessEntry]| {
-            entries.iter().filter(applies).fold(Privileges::NONE, |sum, e| sum.and(e.privileges))
+            entries.iter().filter(applies).fold(Privileges::NONE, |sum, e| sum.union(e.privileges))
         };
-        match self.stored_list(object) {
+        match self.stored_acl(object) {
             Some(list) => sum(list),
-            None => sum(&self.list_of(object)),
+            None => sum(&self.effective_acl(object)),
         }
     }
 
@@ -413,19 +414,19 @@ impl Catalog {
     /// inherited roles can grant the most of `wanted`.
     pub fn grantor_for(&self, role: &str, object: Securable, wanted: Privileges) -> (String, Privileges) {
         let owner = self.owner(object);
-        if self.acts_for(role, owner) {
-            return (owner.to_owned(), self.privileges_on(object));
+        if self.has_privileges_of_role(role, owner) {
+            return (owner.to_owned(), self.applicable_privileges(object));
         }
-        let list = self.list_of(object);
-        let may_give = |grantor: &str| {
+        let list = self.effective_acl(object);
+        let grantable_by = |grantor: &str| {
             let own = list.iter().filter(|e| e.grantee.as_deref() == Some(grantor));
-            own.fold(Privileges::NONE, |sum, e| sum.and(e.grantable)).both(wanted)
+            own.fold(Privileges::NONE, |sum, e| sum.union(e.grantable)).intersection(wanted)
         };
-        let mut best = (role.to_owned(), may_give(role));
-        for other in self.acting_roles(role) {
-            let given = may_give(other);
-            if given.0.count_ones() > best.1.0.count_ones() {
-                best = (other.to_owned(), given);
+        let mut best = (role.to_owned(), grantable_by(role));
+        for other in self.inherited_roles(role) {
+            let grantable = grantable_by(other);
+            if grantable.0.count_ones() > best.1.0.count_ones() {
+                best = (other.to_owned(), grantable);
             }
         }
         best

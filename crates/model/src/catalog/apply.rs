@@ -12,15 +12,13 @@
 mod adopt;
 mod alter;
 mod blobs;
-mod copies;
 mod create;
 mod default_sites;
 mod dependencies;
 mod endpoints;
-mod foreign;
+mod foreign_keys;
 mod fragments;
 mod groups;
-mod heirs;
 mod leaderless;
 mod limits;
 mod losses;
@@ -28,9 +26,11 @@ mod materialized;
 mod names;
 mod privileges;
 mod remove;
+mod repartition;
+mod repartition_plan;
+mod replica_moves;
 mod restart;
 mod roles;
-mod succession;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -51,23 +51,23 @@ impl Catalog {
     /// Fails with the SQLSTATE that PostgreSQL reports for the same DDL. The catalog is unchanged.
     pub fn apply(&self, command: &CatalogCommand) -> Result<Catalog> {
         let mut next = self.clone();
-        next.change(command)?;
+        next.apply_in_place(command)?;
         if !matches!(command, CatalogCommand::Succession { .. }) {
-            next.give_up_disturbed(self);
+            next.abort_invalidated_repartitions(self);
         }
         next.check_lost_unchanged(self, command)?;
-        next.check_copies_complete(self)?;
-        next.check_topics_at_brokers(self)?;
+        next.check_replicas_up_to_date(self)?;
+        next.check_broker_topics(self)?;
         next.check_groups(self)?;
         next.check_leaderless(self)?;
-        next.forget_comments();
-        next.forget_access();
+        next.remove_orphaned_comments();
+        next.remove_orphaned_access();
         next.format = next.written_format();
         next.version = CatalogVersion(self.version.0 + 1);
         Ok(next)
     }
 
-    fn change(&mut self, command: &CatalogCommand) -> Result<()> {
+    fn apply_in_place(&mut self, command: &CatalogCommand) -> Result<()> {
         match command {
             CatalogCommand::CreateSite { name, engine, options } => self.create_site(name, *engine, options),
             CatalogCommand::AlterSite { name, changes } => self.alter_site(name, changes),
@@ -83,13 +83,13 @@ impl Catalog {
                 self.begin_move(table, fragment, from.as_deref(), to)
             }
             CatalogCommand::CancelMove { table, fragment } => self.cancel_move(table, fragment),
-            CatalogCommand::PromoteCopy { table, fragment, site } => self.promote_copy(table, fragment, site),
-            CatalogCommand::SetBehind { site, lost } => self.set_behind(site, *lost),
+            CatalogCommand::PromoteCopy { table, fragment, site } => self.promote_replica(table, fragment, site),
+            CatalogCommand::SetBehind { site, lost } => self.mark_site_stale(site, *lost),
             CatalogCommand::Rejoin { site } => self.rejoin(site),
             CatalogCommand::LoseSite { site } => self.lose_site(site),
-            CatalogCommand::RebuildCopy { table, fragment, site } => self.rebuild_copy(table, fragment, site),
+            CatalogCommand::RebuildCopy { table, fragment, site } => self.rebuild_replica(table, fragment, site),
             CatalogCommand::AcceptLoss { table, fragment, site } => self.accept_loss(table, fragment, site),
-            CatalogCommand::Succession { table, step } => self.step_succession(table, step),
+            CatalogCommand::Succession { table, step } => self.apply_repartition_step(table, step),
             CatalogCommand::DropIndex { name } => self.drop_index(name),
             CatalogCommand::CreateView { name, columns, query, depends_on, replace } => {
                 self.create_view(name, columns, query, depends_on, *replace)
@@ -102,7 +102,7 @@ impl Catalog {
             CatalogCommand::DropSequence { name } => self.drop_sequence(name),
             CatalogCommand::RestartSequence { name } => self.restart_sequence(name),
             CatalogCommand::CreateBlobs => self.create_blobs(),
-            CatalogCommand::CreateAnswers => self.create_answers(),
+            CatalogCommand::CreateAnswers => self.create_response_table(),
             CatalogCommand::CreateEndpoint { definition, depends_on, replace } => {
                 self.create_endpoint(definition, depends_on, *replace)
             }
@@ -134,7 +134,7 @@ impl Catalog {
             CatalogCommand::Grant(grant) => self.grant(grant),
             CatalogCommand::Revoke { from, cascade } => self.revoke(from, *cascade),
             CatalogCommand::SetOwner { relation, owner } => self.set_owner(relation, owner),
-            CatalogCommand::TakeAccess { relation, from } => self.take_access(relation, from),
+            CatalogCommand::TakeAccess { relation, from } => self.copy_access(relation, from),
             CatalogCommand::ReplaceTable { table, from } => self.replace_table(table, from),
             CatalogCommand::ReassignOwned { from, to } => self.reassign_owned(from, to),
             CatalogCommand::RevokeAll { role } => self.revoke_all(role),
@@ -146,15 +146,15 @@ impl Catalog {
         if self.site(name).is_some() || self.services.contains_key(name) {
             return Err(Error::new(ErrorKind::DuplicateObject, format!("site \"{name}\" already exists")));
         }
-        limits::check("sites", self.sites.len() + self.services.len(), limits::SITES)?;
+        limits::check("sites", self.sites.len() + self.services.len(), limits::MAX_SITES)?;
         check_options(engine, options)?;
         let site = Arc::new(Site { id: SiteId(self.fresh_id()?), name: name.into(), engine, options: options.clone() });
-        let Some(kept) = engine.keeps() else {
+        let Some(content) = engine.service_content() else {
             self.sites.insert(site.id, site);
             return Ok(());
         };
         if let Some(other) = self.service_of(engine).filter(|_| engine != SiteEngine::Kafka) {
-            return Err(Error::unsupported(format!("a second site for {kept} is not supported"))
+            return Err(Error::unsupported(format!("a second site for {content} is not supported"))
                 .detail(format!("Site \"{}\" already uses this engine.", other.name)));
         }
         self.services.insert(name.into(), site);
@@ -211,12 +211,15 @@ impl Catalog {
             return self.check_no_topics_at(name);
         }
         let id = self.site_named(name)?;
-        self.check_no_member(name)?;
+        self.check_not_group_member(name)?;
         let users: Vec<String> = self
             .tables
             .values()
             .flat_map(|t| {
-                t.fragments.iter().filter(|f| f.copies().any(|copy| copy == id)).map(|f| format!("fragment {}", f.name))
+                t.fragments
+                    .iter()
+                    .filter(|f| f.all_replicas().any(|copy| copy == id))
+                    .map(|f| format!("fragment {}", f.name))
             })
             .collect();
         if !users.is_empty() {
@@ -224,7 +227,7 @@ impl Catalog {
                 ErrorKind::DependentObjects,
                 format!("cannot drop site \"{name}\" because it stores fragments"),
             )
-            .detail(dependencies::listed(&users))
+            .detail(dependencies::format_dependents(&users))
             .hint("Drop these tables or fragments first."));
         }
         if self.sites.len() == 1 {
@@ -246,18 +249,18 @@ impl Catalog {
         replace: bool,
     ) -> Result<()> {
         names::check(name)?;
-        let reads = depends_on.iter().map(|name| self.relation_read(name)).collect::<Result<BTreeSet<_>>>()?;
+        let reads = depends_on.iter().map(|name| self.resolve_dependency(name)).collect::<Result<BTreeSet<_>>>()?;
         let id = match self.names.get(name) {
             Some(NamedObject::View(id)) if replace => *id,
             Some(NamedObject::View(_)) | None => {
-                self.check_free(name)?;
-                limits::check("views", self.views.len(), limits::RELATIONS)?;
+                self.check_name_unused(name)?;
+                limits::check("views", self.views.len(), limits::MAX_RELATIONS)?;
                 RelationId(self.fresh_id()?)
             }
             Some(_) if replace => {
                 return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a view")));
             }
-            Some(_) => return Err(names::exists(name)),
+            Some(_) => return Err(names::duplicate_relation(name)),
         };
         if reads.iter().any(|read| *read == id || self.view_reads(*read, id)) {
             return Err(Error::new(
@@ -278,7 +281,7 @@ impl Catalog {
     }
 
     /// Resolves the name of a relation that a stored statement reads.
-    fn relation_read(&self, name: &str) -> Result<RelationId> {
+    fn resolve_dependency(&self, name: &str) -> Result<RelationId> {
         match self.names.get(name) {
             Some(
                 NamedObject::Table(id) | NamedObject::Fragment(id) | NamedObject::View(id) | NamedObject::Sequence(id),
@@ -295,8 +298,8 @@ impl Catalog {
 
     fn create_sequence(&mut self, new: &NewSequence, owned_by: Option<(RelationId, ColumnId)>) -> Result<RelationId> {
         names::check(&new.name)?;
-        self.check_free(&new.name)?;
-        limits::check("sequences", self.sequences.len(), limits::RELATIONS)?;
+        self.check_name_unused(&new.name)?;
+        limits::check("sequences", self.sequences.len(), limits::MAX_RELATIONS)?;
         let invalid = |message: String| Err(Error::new(ErrorKind::InvalidParameterValue, message));
         if new.increment == 0 {
             return invalid("INCREMENT must not be zero".into());
@@ -360,7 +363,7 @@ impl Catalog {
     }
 
     /// Removes the comments of dropped relations and columns.
-    fn forget_comments(&mut self) {
+    fn remove_orphaned_comments(&mut self) {
         let Catalog { comments, tables, views, sequences, .. } = self;
         comments.retain(|id, parts| {
             if let Some(table) = tables.get(id) {
@@ -404,10 +407,10 @@ fn check_options(engine: SiteEngine, options: &BTreeMap<String, String>) -> Resu
                 .hint(format!("Specify OPTIONS (url '{}://user:password@host/database').", engine.name())));
             }
         }
-        SiteEngine::Quorum => drop(super::GroupOptions::of(options)?),
+        SiteEngine::Quorum => drop(super::GroupOptions::parse(options)?),
         SiteEngine::S3 => check_s3_options(options)?,
-        SiteEngine::Kafka => check_names(engine, options, &["url"], &[], "url 'kafka://host:9092'")?,
-        SiteEngine::Redis => check_names(engine, options, &["url", "prefix"], &[], "url 'redis://host:6379'")?,
+        SiteEngine::Kafka => check_option_names(engine, options, &["url"], &[], "url 'kafka://host:9092'")?,
+        SiteEngine::Redis => check_option_names(engine, options, &["url", "prefix"], &[], "url 'redis://host:6379'")?,
     }
     Ok(())
 }
@@ -417,7 +420,7 @@ fn check_s3_options(options: &BTreeMap<String, String>) -> Result<()> {
     let example = "url 'https://host/bucket', access_key '…', secret_key '…'";
     let optional = ["session_token", "metadata_endpoint", "region", "url_style", "timeout"];
     if !options.contains_key("metadata_endpoint") {
-        return check_names(
+        return check_option_names(
             SiteEngine::S3,
             options,
             &["url", "access_key", "secret_key", "prefix"],
@@ -429,23 +432,23 @@ fn check_s3_options(options: &BTreeMap<String, String>) -> Result<()> {
         let message = format!("options \"metadata_endpoint\" and \"{key}\" cannot be used together");
         return Err(Error::new(ErrorKind::InvalidParameterValue, message));
     }
-    check_names(SiteEngine::S3, options, &["url", "prefix"], &optional, example)
+    check_option_names(SiteEngine::S3, options, &["url", "prefix"], &optional, example)
 }
 
-fn check_names(
+fn check_option_names(
     engine: SiteEngine,
     options: &BTreeMap<String, String>,
-    needed: &[&str],
+    required: &[&str],
     optional: &[&str],
     example: &str,
 ) -> Result<()> {
     let invalid = |message| Error::new(ErrorKind::InvalidParameterValue, message);
-    let (engine, known) = (engine.name(), [needed, optional].concat());
+    let (engine, known) = (engine.name(), [required, optional].concat());
     if let Some(option) = options.keys().find(|option| !known.contains(&option.as_str())) {
         return Err(invalid(format!("unrecognized site option \"{option}\""))
             .detail(format!("Valid options for engine {engine} are: {}.", known.join(", "))));
     }
-    match needed.iter().find(|option| !options.contains_key(**option)) {
+    match required.iter().find(|option| !options.contains_key(**option)) {
         Some(option) => Err(invalid(format!("option \"{option}\" is required for engine {engine}"))
             .hint(format!("Specify OPTIONS ({example})."))),
         None => Ok(()),

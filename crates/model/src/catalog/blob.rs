@@ -4,7 +4,7 @@
 //! and deleted before it, so every blob that has a row also has its content.
 
 /// The name of the blob metadata table. Other tables reference blobs by its primary key.
-pub const BLOBS: &str = "atoll.blobs";
+pub const BLOBS_TABLE: &str = "atoll.blobs";
 
 /// The metadata of a blob, as stored in its row.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ pub use definitions::{
     NewColumn, NewForeignKey, NewFragment, NewFragmentation, NewIndex, NewSequence, NewTable, TableChange,
 };
 
-use super::{ConsumerDefinition, EndpointDefinition, Privileges, RoleChange, SiteEngine, SuccessionStep};
+use super::{ConsumerDefinition, EndpointDefinition, Privileges, RepartitionStep, RoleChange, SiteEngine};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -152,7 +152,7 @@ pub enum CatalogCommand {
         /// The root table of the co-located group.
         table: String,
         /// The step.
-        step: SuccessionStep,
+        step: RepartitionStep,
     },
     /// DROP INDEX
     DropIndex {

@@ -16,17 +16,17 @@ use std::sync::Arc;
 
 /// The table of stored responses to requests with an `Idempotency-Key`. The first endpoint or the first such request
 /// creates it. It is never dropped, so a recreated endpoint still finds its responses.
-pub const ANSWERS: &str = "atoll.answers";
+pub const RESPONSES_TABLE: &str = "atoll.answers";
 
 /// The maximum length of a path, in bytes.
-const MAX_PATH: usize = 1024;
+const MAX_PATH_BYTES: usize = 1024;
 
 /// The maximum length of an endpoint's SQL text, in bytes. The limit exists because the whole catalog is held in
 /// memory.
-const MAX_BODY: usize = 1 << 20;
+const MAX_BODY_BYTES: usize = 1 << 20;
 
 /// First path segments that are reserved for built-in routes.
-pub const OWN_PATHS: [&str; 12] = [
+pub const RESERVED_PATHS: [&str; 12] = [
     "console",
     "query",
     "blobs",
@@ -151,17 +151,17 @@ pub struct Endpoint {
 
 /// A segment of a path template.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Part<'a> {
+enum PathSegment<'a> {
     /// A literal segment. Sorts first because it is the more specific match.
     Text(&'a str),
     /// A parameter, which matches any non-empty segment.
     Parameter(&'a str),
 }
 
-fn parts(path: &str) -> impl Iterator<Item = Part<'_>> {
+fn path_segments(path: &str) -> impl Iterator<Item = PathSegment<'_>> {
     path.split('/').skip(1).map(|part| match part.strip_prefix('{').and_then(|part| part.strip_suffix('}')) {
-        Some(name) => Part::Parameter(name),
-        None => Part::Text(part),
+        Some(name) => PathSegment::Parameter(name),
+        None => PathSegment::Text(part),
     })
 }
 
@@ -197,9 +197,9 @@ impl EndpointDefinition {
 
     /// Returns the names of the path parameters.
     pub fn path_parameters(&self) -> impl Iterator<Item = &str> {
-        parts(&self.path).filter_map(|part| match part {
-            Part::Parameter(name) => Some(name),
-            Part::Text(_) => None,
+        path_segments(&self.path).filter_map(|part| match part {
+            PathSegment::Parameter(name) => Some(name),
+            PathSegment::Text(_) => None,
         })
     }
 
@@ -214,13 +214,13 @@ impl EndpointDefinition {
     }
 
     /// Matches a request path against the template and returns the values of the path parameters.
-    pub fn fits<'r>(&self, request: &[&'r str]) -> Option<Vec<(&str, &'r str)>> {
-        let mut own = parts(&self.path);
+    pub fn match_path<'r>(&self, request: &[&'r str]) -> Option<Vec<(&str, &'r str)>> {
+        let mut own = path_segments(&self.path);
         let mut found = vec![];
         for wanted in request {
             match own.next()? {
-                Part::Text(text) if text == *wanted => {}
-                Part::Parameter(name) if !wanted.is_empty() => found.push((name, *wanted)),
+                PathSegment::Text(text) if text == *wanted => {}
+                PathSegment::Parameter(name) if !wanted.is_empty() => found.push((name, *wanted)),
                 _ => return None,
             }
         }
@@ -236,18 +236,18 @@ impl EndpointDefinition {
     /// Returns true if the path has a `.` or `..` segment. Clients resolve these before sending a request, so the
     /// request would reach another route.
     fn has_dot_segment(&self) -> bool {
-        parts(&self.path).any(|part| matches!(part, Part::Text("." | "..")))
+        path_segments(&self.path).any(|part| matches!(part, PathSegment::Text("." | "..")))
     }
 
     /// Returns true if some request matches both endpoints.
     pub fn overlaps(&self, other: &EndpointDefinition) -> bool {
         let fit = |(a, b)| match (a, b) {
-            (Part::Text(a), Part::Text(b)) => a == b,
+            (PathSegment::Text(a), PathSegment::Text(b)) => a == b,
             _ => true,
         };
         self.method == other.method
-            && parts(&self.path).count() == parts(&other.path).count()
-            && parts(&self.path).zip(parts(&other.path)).all(fit)
+            && path_segments(&self.path).count() == path_segments(&other.path).count()
+            && path_segments(&self.path).zip(path_segments(&other.path)).all(fit)
     }
 
     /// Validates the definition.
@@ -255,10 +255,10 @@ impl EndpointDefinition {
     /// # Errors
     /// 42601 for an invalid path, 42P02 for an unused path parameter, 42710 for a reserved path.
     pub(super) fn check(&self) -> Result<()> {
-        if self.body.len() > MAX_BODY {
+        if self.body.len() > MAX_BODY_BYTES {
             return Err(Error::new(
                 ErrorKind::ProgramLimit,
-                format!("endpoint body cannot be longer than {MAX_BODY} bytes"),
+                format!("endpoint body cannot be longer than {MAX_BODY_BYTES} bytes"),
             ));
         }
         if self.returns == Returns::Blob && (self.method != Method::Get || self.status.is_some()) {
@@ -269,42 +269,47 @@ impl EndpointDefinition {
             .hint("Return the blob's ID and let the client fetch the blob separately."));
         }
         let path = &self.path;
-        let wrong = |why: &str| Err(Error::new(ErrorKind::Syntax, format!("invalid endpoint path \"{path}\": {why}")));
-        if !path.starts_with('/') || path.len() > MAX_PATH {
-            return wrong("must begin with a slash and be at most 1024 bytes long");
+        let invalid_path =
+            |reason: &str| Err(Error::new(ErrorKind::Syntax, format!("invalid endpoint path \"{path}\": {reason}")));
+        if !path.starts_with('/') || path.len() > MAX_PATH_BYTES {
+            return invalid_path("must begin with a slash and be at most 1024 bytes long");
         }
         if path.contains(|c: char| c.is_whitespace() || c.is_control() || matches!(c, '?' | '#' | '%' | '\\')) {
-            return wrong("must not contain whitespace, control characters, escapes, a query string or a fragment");
+            return invalid_path(
+                "must not contain whitespace, control characters, escapes, a query string or a fragment",
+            );
         }
         // The check above covers the other spellings, with `%2e` or a backslash.
         if self.has_dot_segment() {
-            return wrong("the segments \".\" and \"..\" are not allowed");
+            return invalid_path("the segments \".\" and \"..\" are not allowed");
         }
         let mut names: Vec<&str> = vec![];
-        for part in parts(path) {
+        for part in path_segments(path) {
             match part {
-                Part::Text(text) if text.contains(['{', '}']) => {
-                    return wrong("a parameter in braces must be an entire path segment");
+                PathSegment::Text(text) if text.contains(['{', '}']) => {
+                    return invalid_path("a parameter in braces must be an entire path segment");
                 }
-                Part::Parameter(name) if !is_parameter(name) => {
-                    return wrong(
+                PathSegment::Parameter(name) if !is_valid_parameter_name(name) => {
+                    return invalid_path(
                         "parameter names must consist of letters, digits and underscores, and not begin with a digit",
                     );
                 }
-                Part::Parameter(name) if names.contains(&name) => return wrong("two parameters have the same name"),
-                Part::Parameter(name) => names.push(name),
-                Part::Text(_) => {}
+                PathSegment::Parameter(name) if names.contains(&name) => {
+                    return invalid_path("two parameters have the same name");
+                }
+                PathSegment::Parameter(name) => names.push(name),
+                PathSegment::Text(_) => {}
             }
         }
         let is_read = |name: &&str| self.statements.iter().any(|s| s.parameters.iter().any(|other| other == name));
-        if let Some(unread) = names.iter().find(|name| !is_read(name)) {
+        if let Some(unused) = names.iter().find(|name| !is_read(name)) {
             return Err(Error::new(
                 ErrorKind::UndefinedParameter,
-                format!("path parameter :{unread} is not used by any statement of the endpoint"),
+                format!("path parameter :{unused} is not used by any statement of the endpoint"),
             ));
         }
-        match parts(path).next() {
-            Some(Part::Text(first)) if OWN_PATHS.contains(&first) => {
+        match path_segments(path).next() {
+            Some(PathSegment::Text(first)) if RESERVED_PATHS.contains(&first) => {
                 Err(Error::new(ErrorKind::DuplicateObject, format!("path /{first} is reserved for a built-in route"))
                     .hint("Use a different prefix, such as /api."))
             }
@@ -314,7 +319,7 @@ impl EndpointDefinition {
 }
 
 /// Returns true if `name` is a valid parameter name.
-fn is_parameter(name: &str) -> bool {
+fn is_valid_parameter_name(name: &str) -> bool {
     let mut bytes = name.bytes();
     bytes.next().is_some_and(|b| b.is_ascii_alphabetic() || b == b'_')
         && bytes.all(|b| b.is_ascii_alphanumeric() || b == b'_')
@@ -339,7 +344,7 @@ impl Catalog {
         let mut found: Vec<&Arc<Endpoint>> =
             self.endpoints.values().filter(|endpoint| self.serves(endpoint, request)).collect();
         found.sort_by_key(|endpoint| {
-            let shape = parts(&endpoint.definition.path).map(|part| matches!(part, Part::Parameter(_)));
+            let shape = path_segments(&endpoint.definition.path).map(|part| matches!(part, PathSegment::Parameter(_)));
             (endpoint.definition.method, shape.collect::<Vec<_>>())
         });
         found.dedup_by_key(|endpoint| endpoint.definition.method);
@@ -349,7 +354,7 @@ impl Catalog {
     /// Returns true if an endpoint may serve a request. The check uses the request's path rather than the endpoint's,
     /// so that `/{first}/secrets` cannot capture `/data/secrets`.
     fn serves(&self, endpoint: &Endpoint, request: &[&str]) -> bool {
-        endpoint.definition.fits(request).is_some()
+        endpoint.definition.match_path(request).is_some()
             && !endpoint.definition.has_dot_segment()
             && (!is_shadowable(request) || self.is_administrator(self.owner_of(endpoint.id)))
     }
@@ -379,17 +384,17 @@ impl Catalog {
     }
 
     /// Returns another endpoint that matches the same requests as `new` with equal priority, if any.
-    pub(super) fn endpoint_like(&self, new: &EndpointDefinition) -> Option<&Arc<Endpoint>> {
-        let same = |a: Part<'_>, b: Part<'_>| match (a, b) {
-            (Part::Parameter(_), Part::Parameter(_)) => true,
+    pub(super) fn conflicting_endpoint(&self, new: &EndpointDefinition) -> Option<&Arc<Endpoint>> {
+        let same = |a: PathSegment<'_>, b: PathSegment<'_>| match (a, b) {
+            (PathSegment::Parameter(_), PathSegment::Parameter(_)) => true,
             (a, b) => a == b,
         };
         self.endpoints.values().find(|other| {
             let other = &other.definition;
             other.method == new.method
                 && other.path != new.path
-                && parts(&other.path).count() == parts(&new.path).count()
-                && parts(&other.path).zip(parts(&new.path)).all(|(a, b)| same(a, b))
+                && path_segments(&other.path).count() == path_segments(&new.path).count()
+                && path_segments(&other.path).zip(path_segments(&new.path)).all(|(a, b)| same(a, b))
         })
     }
 }
@@ -417,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn the_path_that_says_more_is_taken() -> Result<()> {
+    fn most_specific_path_wins() -> Result<()> {
         let mut catalog = Catalog::initial();
         for path in ["/a/{x}/{y}", "/a/b/{y}", "/a/{x}/c", "/a", "/"] {
             catalog = create(&catalog, Method::Get, path)?;
@@ -433,12 +438,12 @@ mod tests {
         assert_eq!(at(&[""]), ["GET /"]);
         assert!(at(&["a", ""]).is_empty() && at(&["a", "", "y"]).is_empty() && at(&["b"]).is_empty());
         let found = catalog.endpoints_at(&["a", "x", "c"]);
-        assert_eq!(found[0].definition.fits(&["a", "x", "c"]), Some(vec![("x", "x")]));
+        assert_eq!(found[0].definition.match_path(&["a", "x", "c"]), Some(vec![("x", "x")]));
         Ok(())
     }
 
     #[test]
-    fn what_cannot_be_a_path_is_refused() -> Result<()> {
+    fn rejects_invalid_paths() -> Result<()> {
         let catalog = create(&Catalog::initial(), Method::Get, "/users/{id}")?;
         for (path, kind) in [
             ("users", ErrorKind::Syntax),
@@ -485,9 +490,9 @@ mod tests {
     }
 
     #[test]
-    fn what_a_path_says_is_read() {
-        let unread = create(&Catalog::initial(), Method::Delete, "/posts/{post_id}");
-        assert_eq!(unread.map_err(|e| e.kind()).err(), Some(ErrorKind::UndefinedParameter));
+    fn rejects_unused_path_parameter() {
+        let unused = create(&Catalog::initial(), Method::Delete, "/posts/{post_id}");
+        assert_eq!(unused.map_err(|e| e.kind()).err(), Some(ErrorKind::UndefinedParameter));
     }
 
     #[test]

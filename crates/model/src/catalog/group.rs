@@ -1,6 +1,6 @@
 //! Replica groups: sites with the `quorum` engine, whose members are other sites.
 //!
-//! Invariant: [`GroupOptions::of`] can parse the options of every group in a catalog.
+//! Invariant: [`GroupOptions::parse`] can parse the options of every group in a catalog.
 
 use super::{Catalog, Site, SiteEngine};
 use crate::{Error, ErrorKind, Result, SiteId};
@@ -18,7 +18,7 @@ pub struct GroupOptions {
     /// The leader election policy: `seer`, `raft` or `bully`.
     pub election: String,
     /// The `patience` option: how long a member may be unresponsive while other members respond.
-    pub patience: Duration,
+    pub failure_timeout: Duration,
     /// The maximum size of the log retained for a lagging member, in bytes.
     pub max_log: u64,
 }
@@ -64,7 +64,7 @@ impl GroupOptions {
     ///
     /// # Errors
     /// `InvalidParameterValue`, with a description of the valid values.
-    pub fn of(options: &BTreeMap<String, String>) -> Result<GroupOptions> {
+    pub fn parse(options: &BTreeMap<String, String>) -> Result<GroupOptions> {
         if let Some(unknown) = options.keys().find(|option| !Self::NAMES.contains(&option.as_str())) {
             return Err(invalid(format!("unrecognized site option \"{unknown}\""))
                 .detail(format!("Valid options for engine quorum are: {}.", Self::NAMES.join(", "))));
@@ -73,21 +73,23 @@ impl GroupOptions {
         let members = members(options.get(Self::MEMBERS))?;
         let election = word("election").unwrap_or_else(|| "seer".to_owned());
         if !["seer", "raft", "bully"].contains(&election.as_str()) {
-            return Err(wrong("election", &election).detail("Valid values: seer, raft, bully."));
+            return Err(invalid_value("election", &election).detail("Valid values: seer, raft, bully."));
         }
-        let patience = amount("patience", word("patience"), &[("ms", 1), ("s", 1000)], 100..=60_000, "100ms to 60s")?;
-        let max_log = amount("max_log", word("max_log"), &[("mb", 1), ("gb", 1024)], 1..=1 << 20, "1MB to 1024GB")?;
+        let timeout_ms =
+            parse_quantity("patience", word("patience"), &[("ms", 1), ("s", 1000)], 100..=60_000, "100ms to 60s")?;
+        let max_log =
+            parse_quantity("max_log", word("max_log"), &[("mb", 1), ("gb", 1024)], 1..=1 << 20, "1MB to 1024GB")?;
         Ok(GroupOptions {
             quorum: quorum(word("quorum"), word("failures"), members.len())?,
             members,
             election,
-            patience: Duration::from_millis(patience.unwrap_or(600)),
+            failure_timeout: Duration::from_millis(timeout_ms.unwrap_or(600)),
             max_log: max_log.unwrap_or(1024) << 20,
         })
     }
 
     /// Formats site names as the value of the `members` option.
-    pub fn list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    pub fn format_members<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
         let is_plain = |name: &str| name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_');
         let written =
             |name: &str| if is_plain(name) { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) };
@@ -109,14 +111,14 @@ fn members(list: Option<&String>) -> Result<Vec<String>> {
     let list = list.ok_or_else(|| invalid("option \"members\" is required for engine quorum").hint(example))?;
     let names: Vec<String> = list.split(',').map(name_in_option).collect();
     if names.iter().any(String::is_empty) {
-        return Err(wrong("members", list).hint(example));
+        return Err(invalid_value("members", list).hint(example));
     }
-    if let Some((_, twice)) = names.iter().enumerate().find(|(at, name)| names[..*at].contains(name)) {
-        return Err(invalid(format!("site \"{twice}\" is named more than once")));
+    if let Some((_, duplicate)) = names.iter().enumerate().find(|(at, name)| names[..*at].contains(name)) {
+        return Err(invalid(format!("site \"{duplicate}\" is named more than once")));
     }
     if !GroupOptions::SIZES.contains(&names.len()) {
-        let (least, most) = GroupOptions::SIZES.into_inner();
-        return Err(invalid(format!("a replica group must have {least} to {most} members, not {}", names.len())).hint(
+        let (min, max) = GroupOptions::SIZES.into_inner();
+        return Err(invalid(format!("a replica group must have {min} to {max} members, not {}", names.len())).hint(
             "Three members are needed to keep a quorum when one fails. For two replicas, use replication = 'all'.",
         ));
     }
@@ -128,35 +130,35 @@ fn quorum(kind: Option<String>, failures: Option<String>, members: usize) -> Res
         (None | Some("majority"), None) => Ok(Quorum::Majority),
         (Some("cabinet"), None) => Ok(Quorum::Cabinet { failures: 1 }),
         (None | Some("cabinet"), Some(failures)) => match (failures.parse::<usize>(), (members - 1) / 2) {
-            (Ok(failures), most) if (1..=most).contains(&failures) => Ok(Quorum::Cabinet { failures }),
-            (_, most) => Err(wrong("failures", &failures)
-                .detail(format!("A group of {members} members can be configured to tolerate 1 to {most} failures."))
+            (Ok(failures), max) if (1..=max).contains(&failures) => Ok(Quorum::Cabinet { failures }),
+            (_, max) => Err(invalid_value("failures", &failures)
+                .detail(format!("A group of {members} members can be configured to tolerate 1 to {max} failures."))
                 .hint("Tolerating t failures requires 2t + 1 members.")),
         },
         (Some("majority"), Some(_)) => Err(invalid("option \"failures\" is only valid with quorum 'cabinet'")
             .hint("With a majority quorum, the number of members determines how many failures are tolerated.")),
-        (Some(other), _) => Err(wrong("quorum", other).detail("Valid values: majority, cabinet.")),
+        (Some(other), _) => Err(invalid_value("quorum", other).detail("Valid values: majority, cabinet.")),
     }
 }
 
 /// Parses an integer with a unit suffix and converts it to the first of `units`.
-fn amount(
+fn parse_quantity(
     option: &str,
     value: Option<String>,
     units: &[(&str, u64)],
     range: RangeInclusive<u64>,
-    in_words: &str,
+    range_text: &str,
 ) -> Result<Option<u64>> {
     let Some(value) = value else { return Ok(None) };
     let read =
         |(unit, factor): &(&str, u64)| value.strip_suffix(unit)?.trim().parse::<u64>().ok()?.checked_mul(*factor);
     match units.iter().find_map(read).filter(|amount| range.contains(amount)) {
         Some(amount) => Ok(Some(amount)),
-        None => Err(wrong(option, &value).detail(format!("Valid values: {in_words}."))),
+        None => Err(invalid_value(option, &value).detail(format!("Valid values: {range_text}."))),
     }
 }
 
-fn wrong(option: &str, value: &str) -> Error {
+fn invalid_value(option: &str, value: &str) -> Error {
     invalid(format!("invalid value for option \"{option}\": \"{value}\""))
 }
 
@@ -167,7 +169,7 @@ fn invalid(message: impl Into<std::borrow::Cow<'static, str>>) -> Error {
 impl Site {
     /// Returns the site's group options, or `None` if it is not a replica group.
     pub fn group(&self) -> Option<GroupOptions> {
-        (self.engine == SiteEngine::Quorum).then(|| GroupOptions::of(&self.options).ok()).flatten()
+        (self.engine == SiteEngine::Quorum).then(|| GroupOptions::parse(&self.options).ok()).flatten()
     }
 }
 
@@ -184,7 +186,7 @@ impl Catalog {
 
     /// Returns the sites that physically store the data allocated to `site`: the members in order for a group,
     /// otherwise `site` itself.
-    pub fn stored_at(&self, site: SiteId) -> Vec<SiteId> {
+    pub fn storage_sites(&self, site: SiteId) -> Vec<SiteId> {
         match self.sites.get(&site).and_then(|site| site.group()) {
             Some(group) => group.members.iter().filter_map(|name| Some(self.site(name)?.id)).collect(),
             None => vec![site],

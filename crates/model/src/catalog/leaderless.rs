@@ -9,7 +9,7 @@ pub const SIBLINGS_COLUMN: &str = "atoll_siblings";
 
 /// The replication options of a leaderless table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Leaderless {
+pub struct LeaderlessOptions {
     /// The number of replicas that must store a write before it is acknowledged.
     pub write_quorum: u32,
     /// The number of replicas whose writes a statement is guaranteed to see.
@@ -24,9 +24,9 @@ pub struct Leaderless {
     pub merged: Vec<(ColumnId, Merge)>,
 }
 
-impl Default for Leaderless {
+impl Default for LeaderlessOptions {
     fn default() -> Self {
-        Leaderless {
+        LeaderlessOptions {
             write_quorum: 1,
             read_quorum: 1,
             sloppy_quorum: false,
@@ -78,17 +78,17 @@ pub enum Topology {
 /// Changes to the options of a leaderless table. `None` leaves an option unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderlessChange {
-    /// [`Leaderless::write_quorum`]
+    /// [`LeaderlessOptions::write_quorum`]
     pub write_quorum: Option<u32>,
-    /// [`Leaderless::read_quorum`]
+    /// [`LeaderlessOptions::read_quorum`]
     pub read_quorum: Option<u32>,
-    /// [`Leaderless::sloppy_quorum`]
+    /// [`LeaderlessOptions::sloppy_quorum`]
     pub sloppy_quorum: Option<bool>,
-    /// [`Leaderless::topology`]
+    /// [`LeaderlessOptions::topology`]
     pub topology: Option<Topology>,
 }
 
-impl Leaderless {
+impl LeaderlessOptions {
     /// Returns the CRDT type of a column, or `None` if its values are overwritten.
     pub fn merge_of(&self, column: ColumnId) -> Option<Merge> {
         self.merged.iter().find(|(id, _)| *id == column).map(|(_, merge)| *merge)
@@ -128,42 +128,42 @@ impl Merge {
 
 impl Topology {
     /// Returns true if changes propagate directly from `from` to `to`, given the sites of all replicas of the fragment.
-    pub fn leads(&self, from: SiteId, to: SiteId, copies: &[SiteId]) -> bool {
-        let oldest = copies.iter().copied().min();
+    pub fn propagates(&self, from: SiteId, to: SiteId, replicas: &[SiteId]) -> bool {
+        let oldest = replicas.iter().copied().min();
         match self {
             Topology::Mesh => true,
-            Topology::Ring => copies.iter().copied().filter(|site| *site > from).min().or(oldest) == Some(to),
+            Topology::Ring => replicas.iter().copied().filter(|site| *site > from).min().or(oldest) == Some(to),
             Topology::Star => oldest == Some(from) || oldest == Some(to),
-            Topology::Edges(edges) => edges.contains(&(from, to)) || self.gap(copies).is_some(),
+            Topology::Edges(edges) => edges.contains(&(from, to)) || self.unreachable_pair(replicas).is_some(),
         }
     }
 
     /// Returns a pair of replicas such that the explicit edges have no path from the first to the second, if any.
-    pub fn gap(&self, copies: &[SiteId]) -> Option<(SiteId, SiteId)> {
+    pub fn unreachable_pair(&self, replicas: &[SiteId]) -> Option<(SiteId, SiteId)> {
         let Topology::Edges(edges) = self else { return None };
-        copies.iter().find_map(|from| {
+        replicas.iter().find_map(|from| {
             let mut reached = vec![*from];
             let is_next = |reached: &[SiteId], to: SiteId| {
                 !reached.contains(&to) && reached.iter().any(|from| edges.contains(&(*from, to)))
             };
-            while let Some(next) = copies.iter().copied().find(|to| is_next(&reached, *to)) {
+            while let Some(next) = replicas.iter().copied().find(|to| is_next(&reached, *to)) {
                 reached.push(next);
             }
-            copies.iter().find(|to| !reached.contains(to)).map(|to| (*from, *to))
+            replicas.iter().find(|to| !reached.contains(to)).map(|to| (*from, *to))
         })
     }
 }
 
 impl Table {
     /// Returns the table's leaderless options, or `None` if it is not leaderless.
-    pub fn leaderless(&self) -> Option<&Leaderless> {
+    pub fn leaderless(&self) -> Option<&LeaderlessOptions> {
         match &self.replication {
             Replication::Leaderless(options) => Some(options),
             Replication::All | Replication::Quorum => None,
         }
     }
 
-    pub(super) fn leaderless_mut(&mut self) -> Option<&mut Leaderless> {
+    pub(super) fn leaderless_mut(&mut self) -> Option<&mut LeaderlessOptions> {
         match &mut self.replication {
             Replication::Leaderless(options) => Some(options),
             Replication::All | Replication::Quorum => None,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// The metadata that a materialized view has in addition to its table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Materialized {
+pub struct MaterializedView {
     /// The defining query, as SQL.
     pub query: String,
     /// The relations that the query reads. They cannot be dropped while the view exists.
@@ -40,7 +40,7 @@ impl RefreshSettings {
 
 impl Catalog {
     /// Looks up a materialized view by name.
-    pub fn materialized(&self, name: &str) -> Option<&Materialized> {
+    pub fn materialized(&self, name: &str) -> Option<&MaterializedView> {
         self.materialized.get(&self.table(name)?.id).map(|view| &**view)
     }
 }

@@ -15,7 +15,7 @@ mod endpoint;
 mod group;
 mod leaderless;
 mod materialized;
-mod succession;
+mod repartition;
 mod table;
 mod topic;
 
@@ -27,7 +27,7 @@ pub use endpoint::*;
 pub use group::*;
 pub use leaderless::*;
 pub use materialized::*;
-pub use succession::*;
+pub use repartition::*;
 pub use table::*;
 pub use topic::*;
 
@@ -83,7 +83,7 @@ pub struct Catalog {
     pub consumers: BTreeMap<RelationId, Arc<Consumer>>,
     /// Materialized views, by the ID of the underlying table.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub materialized: BTreeMap<RelationId, Arc<Materialized>>,
+    pub materialized: BTreeMap<RelationId, Arc<MaterializedView>>,
     /// The result cache TTL of each table, in seconds. Results that read a table without an entry are not cached.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cache_ttls: BTreeMap<RelationId, u64>,
@@ -199,7 +199,7 @@ impl SiteEngine {
     }
 
     /// Returns what a service of this engine stores, for use in messages. Returns `None` if the engine stores tables.
-    pub fn keeps(self) -> Option<&'static str> {
+    pub fn service_content(self) -> Option<&'static str> {
         match self {
             SiteEngine::Embedded | SiteEngine::Postgres | SiteEngine::Mysql | SiteEngine::Quorum => None,
             SiteEngine::S3 => Some("blobs"),
@@ -280,19 +280,19 @@ impl Catalog {
         if self.lost_fragments().next().is_some() {
             return 6;
         }
-        if self.has_successions() || self.tables.values().any(|table| table.leaderless().is_some()) {
+        if self.uses_repartitioning() || self.tables.values().any(|table| table.leaderless().is_some()) {
             return 5;
         }
         if self.groups().next().is_some() || self.tables.values().any(|t| t.replication == Replication::Quorum) {
             return 4;
         }
-        let is_early = self.endpoints.is_empty()
+        let fits_format_2 = self.endpoints.is_empty()
             && self.topics.is_empty()
             && self.materialized.is_empty()
             && self.cache_ttls.is_empty()
             && self.services.is_empty()
-            && self.table(BLOBS).is_none();
-        if is_early { 2 } else { 3 }
+            && self.table(BLOBS_TABLE).is_none();
+        if fits_format_2 { 2 } else { 3 }
     }
 
     /// Looks up a service by name.
@@ -300,7 +300,7 @@ impl Catalog {
         self.services.get(name).map(|site| &**site)
     }
 
-    /// Returns the site that stores [blobs](BLOBS), if any.
+    /// Returns the site that stores [blobs](BLOBS_TABLE), if any.
     pub fn object_store(&self) -> Option<&Site> {
         self.service_of(SiteEngine::S3)
     }

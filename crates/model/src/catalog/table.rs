@@ -2,8 +2,8 @@
 //! replication.
 
 use crate::{
-    CatalogVersion, ColumnId, FragmentBounds, FragmentId, Fragmentation, Fragments, IndexId, RelationId, SiteId,
-    Splitting, SqlType, Value,
+    CatalogVersion, ColumnId, FragmentBounds, FragmentId, Fragmentation, Fragments, IndexId, RelationId,
+    RepartitionState, SiteId, SqlType, Value,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -46,8 +46,8 @@ pub struct Table {
     #[serde(default)]
     pub on_replica_down: OnReplicaDown,
     /// The state of fragment splits and merges.
-    #[serde(default, skip_serializing_if = "Splitting::is_unused")]
-    pub splitting: Splitting,
+    #[serde(default, skip_serializing_if = "RepartitionState::is_unused")]
+    pub splitting: RepartitionState,
 }
 
 /// A column.
@@ -173,11 +173,11 @@ pub struct Fragment {
     /// Replicas that are being backfilled. They are written but never read, and are not used for locks or uniqueness
     /// checks.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub joining: BTreeMap<SiteId, Building>,
+    pub joining: BTreeMap<SiteId, PendingReplica>,
     /// Replicas that were marked stale because their site was down. They are neither read nor written, and pass through
     /// `joining` before they serve again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub behind: BTreeMap<SiteId, Building>,
+    pub behind: BTreeMap<SiteId, PendingReplica>,
     /// True if no replica is known to have all committed rows. The fragment is neither read nor written until an
     /// operator accepts the loss.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -186,7 +186,7 @@ pub struct Fragment {
 
 /// The state of a replica that is joining or stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Building {
+pub struct PendingReplica {
     /// The replica that this one replaces, which is dropped on promotion.
     pub replaces: Option<SiteId>,
     /// True if the replica may have rows that have since been deleted or updated on the serving replicas.
@@ -208,17 +208,17 @@ pub enum OnReplicaDown {
 
 impl Fragment {
     /// Returns the sites of all replicas, whether serving or not.
-    pub fn copies(&self) -> impl Iterator<Item = SiteId> {
-        self.written().chain(self.behind.keys().copied())
+    pub fn all_replicas(&self) -> impl Iterator<Item = SiteId> {
+        self.written_replicas().chain(self.behind.keys().copied())
     }
 
     /// Returns the sites of the replicas that receive writes.
-    pub fn written(&self) -> impl Iterator<Item = SiteId> {
+    pub fn written_replicas(&self) -> impl Iterator<Item = SiteId> {
         self.replicas.iter().chain(self.joining.keys()).copied()
     }
 
     /// Returns true if any replica has missed writes and has not caught up yet.
-    pub fn has_stale_copies(&self) -> bool {
+    pub fn has_stale_replicas(&self) -> bool {
         !self.behind.is_empty() || self.joining.values().any(|copy| copy.stale)
     }
 }
@@ -233,7 +233,7 @@ pub enum Replication {
     /// The fragment's only replica is a replica group, whose members share a replicated log.
     Quorum,
     /// Any replica accepts writes and propagates them to the others.
-    Leaderless(Box<super::Leaderless>),
+    Leaderless(Box<super::LeaderlessOptions>),
 }
 
 impl Replication {
@@ -296,11 +296,11 @@ impl Table {
     }
 
     /// Returns true if the two definitions differ only in the placement and handling of replicas.
-    pub fn same_but_for_copies(&self, other: &Table) -> bool {
+    pub fn eq_ignoring_replicas(&self, other: &Table) -> bool {
         let ids = |t: &Table| t.fragments.iter().map(|f| f.id).collect::<Vec<_>>();
         let bare = |t: &Table| Table {
             fragments: Fragments::default(),
-            splitting: Splitting::default(),
+            splitting: RepartitionState::default(),
             on_replica_down: OnReplicaDown::default(),
             ..t.clone()
         };

@@ -85,7 +85,7 @@ pub struct Consumer {
 impl ConsumerDefinition {
     /// The maximum length of a consumer name, in bytes. The table names derived from it must still be valid
     /// identifiers.
-    pub const MAX_NAME: usize = 40;
+    pub const MAX_NAME_BYTES: usize = 40;
 
     /// Returns the name of the table of pending events.
     pub fn waiting(&self) -> String {
@@ -101,7 +101,7 @@ impl ConsumerDefinition {
     pub(super) fn tables(&self) -> [NewTable; 2] {
         let table = |name: String, further: Vec<NewColumn>| {
             let columns = std::iter::once(NewColumn::required(EVENT_ID, SqlType::Uuid)).chain(further).collect();
-            let mut table = NewTable::kept(name, columns, &[EVENT_ID]);
+            let mut table = NewTable::system_table(name, columns, &[EVENT_ID]);
             // Deleting an event also deletes its pending or dead-letter entry.
             table.foreign_keys.push(NewForeignKey {
                 name: None,
@@ -115,12 +115,12 @@ impl ConsumerDefinition {
             table.fragmentation = NewFragmentation::Derived { parent: self.topic.clone(), column: EVENT_ID.to_owned() };
             table
         };
-        [table(self.waiting(), vec![]), table(self.rejected(), reason())]
+        [table(self.waiting(), vec![]), table(self.rejected(), rejection_columns())]
     }
 
     /// Returns the definitions of the offset table and the dead-letter table for a broker-backed topic.
-    pub(super) fn tables_of_records(&self) -> [NewTable; 2] {
-        let table = |name, columns, key| NewTable { fragments: Some(1), ..NewTable::kept(name, columns, key) };
+    pub(super) fn broker_tables(&self) -> [NewTable; 2] {
+        let table = |name, columns, key| NewTable { fragments: Some(1), ..NewTable::system_table(name, columns, key) };
         let offsets = vec![
             NewColumn::required("partition", SqlType::Int4),
             NewColumn::required("next_offset", SqlType::Int8),
@@ -136,13 +136,14 @@ impl ConsumerDefinition {
         ];
         // Tables from older releases lack this column, so it must remain last.
         let key = vec![NewColumn { not_null: false, ..NewColumn::required("record_key", SqlType::Bytea) }];
-        let rejected = table(self.rejected(), [record, reason(), key].concat(), &["partition", "record_offset"]);
+        let rejected =
+            table(self.rejected(), [record, rejection_columns(), key].concat(), &["partition", "record_offset"]);
         [table(self.waiting(), offsets, &["partition"]), rejected]
     }
 }
 
 /// Returns the columns that record why an event was dead-lettered.
-fn reason() -> Vec<NewColumn> {
+fn rejection_columns() -> Vec<NewColumn> {
     vec![
         NewColumn::required("rejected_at", SqlType::TimestampTz(None)),
         NewColumn::required("sqlstate", SqlType::Text),
@@ -162,7 +163,7 @@ impl Catalog {
     }
 
     /// Returns the broker settings of a table if it is a broker-backed topic.
-    pub fn at_broker(&self, table: RelationId) -> Option<&BrokerTopic> {
+    pub fn broker_topic(&self, table: RelationId) -> Option<&BrokerTopic> {
         self.topics.get(&table)?.broker.as_ref()
     }
 

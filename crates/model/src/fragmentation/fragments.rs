@@ -35,7 +35,7 @@ struct Index {
     /// Buckets, by the hash of the salted key and the bucket number.
     buckets: Vec<(u64, (u32, usize))>,
     /// The default fragment, or the only fragment of an unfragmented table.
-    rest: Option<usize>,
+    fallback: Option<usize>,
 }
 
 impl Index {
@@ -43,7 +43,7 @@ impl Index {
         let mut index = Index::default();
         for (at, fragment) in list.iter().enumerate() {
             match &fragment.bounds {
-                FragmentBounds::All | FragmentBounds::Default => index.rest = index.rest.or(Some(at)),
+                FragmentBounds::All | FragmentBounds::Default => index.fallback = index.fallback.or(Some(at)),
                 FragmentBounds::List(values) => {
                     index.listed.extend(values.iter().enumerate().map(|(n, value)| (hash_values(&[value]), (at, n))));
                 }
@@ -74,7 +74,7 @@ fn range(fragment: &Fragment) -> (&[RangeBound], &[RangeBound]) {
 }
 
 /// Returns the values for `key` in a list that is sorted by key.
-fn under<K: Ord + Copy, V: Copy>(list: &[(K, V)], key: K) -> impl Iterator<Item = V> {
+fn equal_range<K: Ord + Copy, V: Copy>(list: &[(K, V)], key: K) -> impl Iterator<Item = V> {
     let first = list.partition_point(|(k, _)| *k < key);
     list[first..].iter().take_while(move |(k, _)| *k == key).map(|(_, value)| *value)
 }
@@ -94,7 +94,7 @@ impl Fragments {
     pub fn find(&self, key: &[&Value], row_key: &[&Value]) -> Option<usize> {
         let buckets = self.buckets_of(key);
         match (buckets.len() as u64, row_key) {
-            (0, _) => self.home_of(key),
+            (0, _) => self.containing_fragment(key),
             (_, []) => None,
             (count, _) => Some(buckets[(hash_values(row_key) % count) as usize]),
         }
@@ -105,24 +105,24 @@ impl Fragments {
         if !self.are_salted() {
             return vec![];
         }
-        let is_its = |at: &usize| {
+        let matches_key = |at: &usize| {
             self.list[*at].bounds.salted_key().is_some_and(|own| own.iter().zip(key).all(|(a, b)| a.matches(b)))
         };
-        under(&self.index().buckets, hash_values(key)).map(|(_, at)| at).filter(is_its).collect()
+        equal_range(&self.index().buckets, hash_values(key)).map(|(_, at)| at).filter(matches_key).collect()
     }
 
     /// Returns the position of the fragment whose bounds contain `key`. That fragment stores the key's rows unless the
     /// key is salted.
-    pub fn home_of(&self, key: &[&Value]) -> Option<usize> {
+    pub fn containing_fragment(&self, key: &[&Value]) -> Option<usize> {
         let (index, hash) = (self.index(), LazyCell::new(|| hash_values(key)));
         let hashed = |modulus: &u32| {
             let remainder = if *modulus == 1 { 0 } else { (*hash % u64::from(*modulus)) as u32 };
-            under(&index.hashed, (*modulus, remainder)).next()
+            equal_range(&index.hashed, (*modulus, remainder)).next()
         };
         let listed = || {
             let value = key.first().filter(|_| !index.listed.is_empty())?;
             let has = |(at, n): &(usize, usize)| matches!(&self.list[*at].bounds, FragmentBounds::List(values) if values[*n].matches(value));
-            under(&index.listed, *hash).find(has).map(|(at, _)| at)
+            equal_range(&index.listed, *hash).find(has).map(|(at, _)| at)
         };
         let ranged = || {
             let begun = index.ranges.partition_point(|at| compare_bound(key, range(&self.list[*at]).0).is_ge());
@@ -130,7 +130,7 @@ impl Fragments {
             let is_inside = compare_bound(key, range(&self.list[last]).1) == Ordering::Less;
             (is_inside && !key.iter().any(|value| value.is_null())).then_some(last)
         };
-        index.moduli.iter().find_map(hashed).or_else(listed).or_else(ranged).or(index.rest)
+        index.moduli.iter().find_map(hashed).or_else(listed).or_else(ranged).or(index.fallback)
     }
 
     /// Returns `at` and the positions of the buckets of all salted keys within that fragment's bounds. Together they
@@ -138,7 +138,7 @@ impl Fragments {
     pub fn with_buckets(&self, at: usize) -> Vec<usize> {
         let is_within = |other: &usize| {
             let key = self.list[*other].bounds.salted_key();
-            key.is_some_and(|key| self.home_of(&key.iter().collect::<Vec<_>>()) == Some(at))
+            key.is_some_and(|key| self.containing_fragment(&key.iter().collect::<Vec<_>>()) == Some(at))
         };
         let buckets = self.index().buckets.iter().map(|(_, (_, at))| *at);
         let mut all: Vec<usize> = buckets.filter(is_within).chain([at]).collect();

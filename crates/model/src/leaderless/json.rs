@@ -1,13 +1,13 @@
 //! Converts rows to `jsonb`, for siblings and lost updates.
 
 use super::Rules;
-use super::version::Treatment;
+use super::version::ColumnResolution;
 use crate::{SqlType, Value, text};
 use std::collections::BTreeMap;
 
 /// Formats a row as a JSON object, omitting the siblings column.
 pub(super) fn row(rules: Rules<'_>, row: &[Value]) -> String {
-    let shown = rules.columns().filter(|(.., treatment)| *treatment != Treatment::Siblings).map(|(at, ..)| at);
+    let shown = rules.columns().filter(|(.., treatment)| *treatment != ColumnResolution::Siblings).map(|(at, ..)| at);
     object(&members(rules, row, shown))
 }
 

@@ -6,17 +6,20 @@
 //! repetition.
 
 mod clock;
-mod copy;
 mod json;
-mod shown;
+mod replica;
+mod resolution;
 #[cfg(test)]
 mod tests;
 mod undo;
 mod version;
 
 pub use clock::{Clock, Dot};
-pub use copy::{Asked, Forget, Head, Item, Kind, Piece, RequestRecord, Role, Shape, Standing};
-pub use shown::{Loss, Operation};
+pub use replica::{
+    GcBounds, ReplicaProgress, ReplicaRole, RequestRecord, SchemaFingerprint, TransferChunk, TransferHeader,
+    TransferItem, TransferItemKind, TransferRequest,
+};
+pub use resolution::{DiscardedWrite, Operation};
 pub use version::{Increment, MAX_SET_BYTES, Rules, Version, Writer};
 
 /// The constraint name reported when a write repeats a request that was already executed.

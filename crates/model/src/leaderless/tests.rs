@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::{
-    Catalog, CatalogCommand, Conflict, Leaderless, Merge, NewColumn, NewTable, Replication, Result, Row, SiteId,
+    Catalog, CatalogCommand, Conflict, LeaderlessOptions, Merge, NewColumn, NewTable, Replication, Result, Row, SiteId,
     SqlType, Table, Value,
 };
 use proptest::prelude::*;
@@ -23,7 +23,7 @@ fn table(conflict: Conflict) -> Result<Arc<Table>> {
     }
     let new = NewTable {
         primary_key: Some((None, vec!["k".into()])),
-        replication: Replication::Leaderless(Box::new(Leaderless { conflict, ..Leaderless::default() })),
+        replication: Replication::Leaderless(Box::new(LeaderlessOptions { conflict, ..LeaderlessOptions::default() })),
         ..NewTable::new("t", columns)
     };
     let catalog = Catalog::initial().apply(&CatalogCommand::CreateTable(Box::new(new)))?;
@@ -41,16 +41,16 @@ fn written(table: &Table, before: &Version, (site, now): (u32, u64), change: imp
         SqlType::Array(_) => Value::Array(vec![]),
         _ => Value::Null,
     };
-    let mut row = before.shown(rules(table)).unwrap_or_else(|| table.columns.iter().map(zero).collect());
+    let mut row = before.visible_row(rules(table)).unwrap_or_else(|| table.columns.iter().map(zero).collect());
     change(&mut row);
     let mut after = before.clone();
-    after.write(rules(table), Writer { site: SiteId(site), now, forgotten: 0 }, Some(row))?;
+    after.write(rules(table), Writer { site: SiteId(site), now, purged_stamp: 0 }, Some(row))?;
     Ok(after)
 }
 
 fn deleted(table: &Table, before: &Version, (site, now): (u32, u64)) -> Result<Version> {
     let mut after = before.clone();
-    after.write(rules(table), Writer { site: SiteId(site), now, forgotten: 0 }, None)?;
+    after.write(rules(table), Writer { site: SiteId(site), now, purged_stamp: 0 }, None)?;
     Ok(after)
 }
 
@@ -74,7 +74,7 @@ fn elements(texts: &[&str]) -> Value {
 
 /// Formats the discarded writes as the system view shows them.
 fn losses(table: &Table, version: &Version) -> Vec<String> {
-    let text = |loss: Loss| format!("{} {}", loss.operation.name(), loss.lost_values().unwrap_or_default());
+    let text = |loss: DiscardedWrite| format!("{} {}", loss.operation.name(), loss.lost_values().unwrap_or_default());
     version.losses(rules(table)).into_iter().map(text).collect()
 }
 
@@ -82,48 +82,48 @@ proptest! {
     #![proptest_config(Config { cases: 300, rng_seed: RngSeed::Fixed(23), failure_persistence: None, ..Config::default() })]
 
     #[test]
-    fn joins_obey_their_laws_and_a_write_is_above_all_that_it_saw(
+    fn join_is_a_semilattice_and_writes_dominate_their_predecessors(
         conflict in prop::sample::select(vec![Conflict::Lww, Conflict::Vector, Conflict::Crdt]),
         steps in prop::collection::vec((0..3usize, 0..7u8, 0..3usize, 0..4u64), 1..25),
     ) {
         let table = table(conflict)?;
-        let mut copies = vec![Version::default(); 3];
-        for (step, (at, what, other, now)) in steps.into_iter().enumerate() {
+        let mut replicas = vec![Version::default(); 3];
+        for (step, (at, action, other, now)) in steps.into_iter().enumerate() {
             // The range of timestamps is small, so they collide and go backwards.
-            let (before, by, value) = (&copies[at], (at as u32 + 1, now), step as i64 + 1);
-            let after = match what {
-                0 | 1 => written(&table, before, by, set(1 + usize::from(what), value))?,
+            let (before, by, value) = (&replicas[at], (at as u32 + 1, now), step as i64 + 1);
+            let after = match action {
+                0 | 1 => written(&table, before, by, set(1 + usize::from(action), value))?,
                 2 if conflict == Conflict::Crdt => written(&table, before, by, add(value))?,
                 3 if conflict == Conflict::Crdt => written(&table, before, by, |row| row[4] = elements(&["x", "y", "z"][other..]))?,
                 4 => deleted(&table, before, by)?,
-                _ => joined(before, &copies[other]),
+                _ => joined(before, &replicas[other]),
             };
             prop_assert_eq!(&joined(before, &after), &after);
             prop_assert!(after.0.len() <= 3, "more siblings than replicas");
-            copies[at] = after;
+            replicas[at] = after;
         }
-        let [a, b, c] = [&copies[0], &copies[1], &copies[2]];
+        let [a, b, c] = [&replicas[0], &replicas[1], &replicas[2]];
         prop_assert_eq!(&joined(a, a), a);
         prop_assert_eq!(joined(a, b), joined(b, a));
         let all = joined(&joined(a, b), c);
         prop_assert_eq!(&all, &joined(a, &joined(b, c)));
         // Writing back the visible row changes nothing except the siblings.
-        if let Some(mut shown) = all.shown(rules(&table)) {
+        if let Some(mut shown) = all.visible_row(rules(&table)) {
             let again = written(&table, &all, (1, 0), |_| {})?;
             if conflict == Conflict::Vector {
                 shown[3] = Value::Null;
             }
             let other = joined(&again, &written(&table, &all, (2, 0), |_| {})?);
-            prop_assert_eq!(again.shown(rules(&table)), Some(shown.clone()));
-            prop_assert!(conflict == Conflict::Vector || other.shown(rules(&table)) == Some(shown));
+            prop_assert_eq!(again.visible_row(rules(&table)), Some(shown.clone()));
+            prop_assert!(conflict == Conflict::Vector || other.visible_row(rules(&table)) == Some(shown));
         }
     }
 }
 
 #[test]
-fn the_last_write_wins_column_by_column_and_never_mixes_two_inserts() -> Result<()> {
+fn lww_resolves_per_column_and_never_mixes_two_inserts() -> Result<()> {
     let (t, nothing) = (table(Conflict::Lww)?, Version::default());
-    let shown = |version: &Version| version.shown(rules(&t)).map(|row| (row[1].as_i64(), row[2].as_i64()));
+    let shown = |version: &Version| version.visible_row(rules(&t)).map(|row| (row[1].as_i64(), row[2].as_i64()));
     let row = written(&t, &nothing, (1, 1), |_| {})?;
     let one = written(&t, &written(&t, &row, (1, 5), set(1, 10))?, (1, 6), set(2, 11))?;
     let both = joined(&one, &written(&t, &row, (2, 7), set(1, 20))?);
@@ -137,69 +137,72 @@ fn the_last_write_wins_column_by_column_and_never_mixes_two_inserts() -> Result<
 }
 
 #[test]
-fn siblings_are_shown_until_a_write_has_seen_them() -> Result<()> {
+fn siblings_are_visible_until_a_later_write_resolves_them() -> Result<()> {
     let (t, nothing) = (table(Conflict::Vector)?, Version::default());
     let both = joined(&written(&t, &nothing, (1, 1), set(1, 1))?, &written(&t, &nothing, (2, 1), set(1, 2))?);
     let siblings = Value::Text(r#"[{"a": 1, "b": 0, "k": 0}]"#.into());
-    assert_eq!(both.shown(rules(&t)), Some(vec![Value::Int8(0), Value::Int8(2), Value::Int8(0), siblings]));
+    assert_eq!(both.visible_row(rules(&t)), Some(vec![Value::Int8(0), Value::Int8(2), Value::Int8(0), siblings]));
     assert!(losses(&t, &both).is_empty());
     let resolved = written(&t, &both, (1, 0), set(1, 3))?;
-    assert_eq!(joined(&resolved, &both).shown(rules(&t)).map(|row| row[3].clone()), Some(Value::Null));
+    assert_eq!(joined(&resolved, &both).visible_row(rules(&t)).map(|row| row[3].clone()), Some(Value::Null));
     assert_eq!(losses(&t, &joined(&resolved, &deleted(&t, &both, (2, 9))?)), ["DELETE "]);
     Ok(())
 }
 
 #[test]
-fn a_delete_takes_away_what_it_saw_of_counters_and_sets() -> Result<()> {
+fn delete_removes_only_observed_increments_and_elements() -> Result<()> {
     let t = table(Conflict::Crdt)?;
     let row = written(&t, &written(&t, &Version::default(), (1, 1), add(5))?, (1, 2), |row| {
         row[4] = elements(&["b", "a", "b"])
     })?;
     let more = written(&t, &written(&t, &row, (2, 3), add(2))?, (2, 4), |row| row[4] = elements(&["a", "b", "c"]))?;
     let less = written(&t, &written(&t, &row, (3, 3), add(-1))?, (3, 4), |row| row[4] = elements(&["b"]))?;
-    let merged = |a, b| joined(a, b).shown(rules(&t)).map(|row| row[3..].to_vec());
+    let merged = |a, b| joined(a, b).visible_row(rules(&t)).map(|row| row[3..].to_vec());
     assert_eq!(merged(&more, &less), Some(vec![Value::Int8(6), elements(&["b", "c"])]));
     let gone = deleted(&t, &row, (1, 9))?;
     assert_eq!(merged(&more, &gone), Some(vec![Value::Int8(2), elements(&["c"])]));
     let huge = |site| written(&t, &row, (site, 5), set(3, i64::MAX));
-    assert_eq!(joined(&huge(2)?, &huge(3)?).shown(rules(&t)).map(|row| row[3].clone()), Some(Value::Int8(i64::MAX)));
+    assert_eq!(
+        joined(&huge(2)?, &huge(3)?).visible_row(rules(&t)).map(|row| row[3].clone()),
+        Some(Value::Int8(i64::MAX))
+    );
     Ok(())
 }
 
 #[test]
-fn an_insert_at_a_slow_clock_wins_over_the_deletion_that_its_copy_has_forgotten() -> Result<()> {
+fn insert_with_slow_clock_wins_over_purged_tombstone() -> Result<()> {
     for conflict in [Conflict::Lww, Conflict::Crdt] {
         let t = table(conflict)?;
         let first = written(&t, &Version::default(), (1, 100), |row| {
             row.iter_mut().skip(1).take(3).for_each(|v| *v = Value::Int8(7))
         })?;
-        let (gone, row) = (deleted(&t, &first, (2, 200))?, first.shown(rules(&t)));
+        let (gone, row) = (deleted(&t, &first, (2, 200))?, first.visible_row(rules(&t)));
         let mut anew = Version::default();
-        anew.write(rules(&t), Writer { site: SiteId(1), now: 150, forgotten: gone.stamp() }, row.clone())?;
-        assert_eq!((joined(&gone, &anew).shown(rules(&t)), losses(&t, &joined(&gone, &anew))), (row, vec![]));
+        anew.write(rules(&t), Writer { site: SiteId(1), now: 150, purged_stamp: gone.stamp() }, row.clone())?;
+        assert_eq!((joined(&gone, &anew).visible_row(rules(&t)), losses(&t, &joined(&gone, &anew))), (row, vec![]));
     }
     Ok(())
 }
 
 /// Increments the counter and sets a column at `site`. Returns the new version and the increment.
 fn incremented(table: &Table, before: &Version, (site, now): (u32, u64)) -> Result<(Version, Increment)> {
-    let mut row = before.shown(rules(table)).expect("the row exists");
+    let mut row = before.visible_row(rules(table)).expect("the row exists");
     add(1)(&mut row);
     set(1, now as i64)(&mut row);
     let mut after = before.clone();
-    let (_, increments) = after.write(rules(table), Writer { site: SiteId(site), now, forgotten: 0 }, Some(row))?;
+    let (_, increments) = after.write(rules(table), Writer { site: SiteId(site), now, purged_stamp: 0 }, Some(row))?;
     Ok((after, increments[0]))
 }
 
 fn undone(table: &Table, before: &Version, (site, now): (u32, u64), increment: Increment) -> Result<Version> {
     let mut after = before.clone();
-    assert!(after.undo(rules(table), Writer { site: SiteId(site), now, forgotten: 0 }, &increment)?);
+    assert!(after.undo(rules(table), Writer { site: SiteId(site), now, purged_stamp: 0 }, &increment)?);
     assert_eq!(joined(before, &after), after);
     Ok(after)
 }
 
 fn counter(table: &Table, version: &Version) -> Option<i64> {
-    version.shown(rules(table)).and_then(|row| row[3].as_i64())
+    version.visible_row(rules(table)).and_then(|row| row[3].as_i64())
 }
 
 #[test]
@@ -242,7 +245,7 @@ fn undoing_the_duplicates_that_kept_a_deleted_row_deletes_it() -> Result<()> {
 }
 
 #[test]
-fn records_of_undos_are_bounded() -> Result<()> {
+fn undo_records_are_bounded() -> Result<()> {
     let t = table(Conflict::Crdt)?;
     let mut version = written(&t, &Version::default(), (1, 1), add(5))?;
     for now in 2..200 {

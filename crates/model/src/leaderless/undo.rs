@@ -7,7 +7,7 @@
 //! Invariant: an undo alone never wins over a DELETE, and an increment that a DELETE has removed is not subtracted a
 //! second time.
 
-use super::version::{Share, Treatment, Write, seen_by, total};
+use super::version::{ColumnResolution, Share, Write, counter_value, seen_by};
 use super::{Dot, Increment, Rules, Version, Writer};
 use crate::{Merge, Result, SiteId};
 
@@ -62,7 +62,7 @@ impl Version {
     /// # Errors
     /// As for [`Version::write`].
     pub fn undo(&mut self, rules: Rules<'_>, writer: Writer, increment: &Increment) -> Result<bool> {
-        let Some(row) = self.without(rules, increment) else { return Ok(false) };
+        let Some(row) = self.row_without(rules, increment) else { return Ok(false) };
         // Keep concurrent DELETEs. They take effect if only the duplicate kept the row alive.
         let (deletions, replaced): (Vec<Write>, Vec<Write>) =
             self.0.iter().cloned().partition(|write| write.row.is_none() && write.dot.site != writer.site);
@@ -90,13 +90,15 @@ impl Version {
         let is_empty_undo = |write: &Write| {
             write.is_undo()
                 && is_gone(write.life)
-                && rules.treated(Treatment::Replaced).all(|(_, column)| is_gone(write.cell(column)))
+                && rules.columns_with(ColumnResolution::Replaced).all(|(_, column)| is_gone(write.cell(column)))
                 && write.elements.iter().all(|element| is_gone(element.dot))
         };
         if deletions().next().is_none() || !self.0.iter().all(|write| write.row.is_none() || is_empty_undo(write)) {
             return false;
         }
         let (counted, taken) = (self.shares(|write| &write.counted), self.shares(|write| &write.taken));
-        rules.treated(Treatment::Merged(Merge::Counter)).all(|(_, column)| total(column, &counted, &taken) == 0)
+        rules
+            .columns_with(ColumnResolution::Merged(Merge::Counter))
+            .all(|(_, column)| counter_value(column, &counted, &taken) == 0)
     }
 }

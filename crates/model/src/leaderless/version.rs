@@ -8,7 +8,7 @@
 
 use super::undo::prune_records;
 use super::{Clock, Dot};
-use crate::{Column, ColumnId, Conflict, Error, ErrorKind, Leaderless, Merge, Result, Row, SIBLINGS_COLUMN};
+use crate::{Column, ColumnId, Conflict, Error, ErrorKind, LeaderlessOptions, Merge, Result, Row, SIBLINGS_COLUMN};
 use crate::{SiteId, Table, Value};
 use serde::{Deserialize, Serialize};
 
@@ -74,19 +74,19 @@ pub struct Writer {
     /// The current time on the replica's clock.
     pub now: u64,
     /// The highest stamp of any tombstone that the replica has purged.
-    pub forgotten: u64,
+    pub purged_stamp: u64,
 }
 
 /// The table definition and options needed to interpret the row versions of a leaderless table.
 #[derive(Clone, Copy)]
 pub struct Rules<'a> {
     pub(super) table: &'a Table,
-    pub(super) options: &'a Leaderless,
+    pub(super) options: &'a LeaderlessOptions,
 }
 
 /// The way in which concurrent values of a column are resolved.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Treatment {
+pub(super) enum ColumnResolution {
     Key,
     Siblings,
     Replaced,
@@ -101,10 +101,10 @@ impl<'a> Rules<'a> {
 
     /// Converts a row to its stored form by sorting and deduplicating sets and clearing the siblings column.
     pub fn normalise(self, row: &mut Row) {
-        for (at, _, treatment) in self.columns() {
-            match (treatment, &mut row[at]) {
-                (Treatment::Siblings, siblings) => *siblings = Value::Null,
-                (Treatment::Merged(Merge::Set), Value::Array(items)) => {
+        for (at, _, resolution) in self.columns() {
+            match (resolution, &mut row[at]) {
+                (ColumnResolution::Siblings, siblings) => *siblings = Value::Null,
+                (ColumnResolution::Merged(Merge::Set), Value::Array(items)) => {
                     items.sort_by(|a, b| text(a).cmp(&text(b)));
                     items.dedup();
                 }
@@ -113,18 +113,20 @@ impl<'a> Rules<'a> {
         }
     }
 
-    pub(super) fn columns(self) -> impl Iterator<Item = (usize, ColumnId, Treatment)> + 'a {
-        let treatment = move |column: &Column| match self.options.merge_of(column.id) {
-            Some(merge) => Treatment::Merged(merge),
-            None if self.table.key.contains(&column.id) => Treatment::Key,
-            None if self.options.conflict == Conflict::Vector && column.name == SIBLINGS_COLUMN => Treatment::Siblings,
-            None => Treatment::Replaced,
+    pub(super) fn columns(self) -> impl Iterator<Item = (usize, ColumnId, ColumnResolution)> + 'a {
+        let resolution = move |column: &Column| match self.options.merge_of(column.id) {
+            Some(merge) => ColumnResolution::Merged(merge),
+            None if self.table.key.contains(&column.id) => ColumnResolution::Key,
+            None if self.options.conflict == Conflict::Vector && column.name == SIBLINGS_COLUMN => {
+                ColumnResolution::Siblings
+            }
+            None => ColumnResolution::Replaced,
         };
-        self.table.columns.iter().enumerate().map(move |(at, column)| (at, column.id, treatment(column)))
+        self.table.columns.iter().enumerate().map(move |(at, column)| (at, column.id, resolution(column)))
     }
 
-    pub(super) fn treated(self, wanted: Treatment) -> impl Iterator<Item = (usize, ColumnId)> + 'a {
-        self.columns().filter(move |(.., treatment)| *treatment == wanted).map(|(at, id, _)| (at, id))
+    pub(super) fn columns_with(self, wanted: ColumnResolution) -> impl Iterator<Item = (usize, ColumnId)> + 'a {
+        self.columns().filter(move |(.., resolution)| *resolution == wanted).map(|(at, id, _)| (at, id))
     }
 }
 
@@ -134,7 +136,7 @@ impl<R> Write<R> {
     }
 
     /// Returns true if this write was made on a replica that had already purged the tombstone of `deletion`.
-    pub(super) fn follows_forgotten(&self, deletion: Dot) -> bool {
+    pub(super) fn follows_purged_tombstone(&self, deletion: Dot) -> bool {
         deletion.stamp <= self.saw.get(Dot::ZERO.site)
     }
 
@@ -207,16 +209,16 @@ impl<R> Version<R> {
 impl Version {
     /// Adds CRDT state for counter and set values that no write produced, such as initial rows and column defaults.
     #[must_use]
-    pub fn completed(mut self, rules: Rules<'_>) -> Version {
+    pub fn with_initial_crdt_state(mut self, rules: Rules<'_>) -> Version {
         for write in &mut self.0 {
             let Some(row) = &write.row else { continue };
-            for (at, column) in rules.treated(Treatment::Merged(Merge::Counter)) {
+            for (at, column) in rules.columns_with(ColumnResolution::Merged(Merge::Counter)) {
                 let sum = i128::from(row[at].as_i64().unwrap_or(0));
                 if sum != 0 && !write.counted.iter().any(|share| share.column == column) {
                     write.counted.push(Share { column, began: Dot::ZERO, stamp: 0, sum });
                 }
             }
-            for (at, column) in rules.treated(Treatment::Merged(Merge::Set)) {
+            for (at, column) in rules.columns_with(ColumnResolution::Merged(Merge::Set)) {
                 if !write.elements.iter().any(|element| element.column == column) {
                     let element = |text: &str| Element { column, text: text.to_owned(), dot: Dot::ZERO };
                     write.elements.extend(texts(&row[at]).flatten().map(element));
@@ -231,13 +233,13 @@ impl Version {
     /// # Errors
     /// `NotNullViolation` if a set contains NULL. `ProgramLimit` if a set is too large.
     pub fn write(&mut self, rules: Rules<'_>, writer: Writer, row: Option<Row>) -> Result<(Dot, Vec<Increment>)> {
-        let Writer { site, now, forgotten } = writer;
+        let Writer { site, now, purged_stamp } = writer;
         // A row without a version may have had a purged tombstone. The write must win over it, because other replicas
         // may still have it.
-        let forgotten = if self.0.is_empty() { forgotten } else { 0 };
-        let dot = Dot { stamp: now.max(self.stamp().max(forgotten) + 1), site };
+        let purged_stamp = if self.0.is_empty() { purged_stamp } else { 0 };
+        let dot = Dot { stamp: now.max(self.stamp().max(purged_stamp) + 1), site };
         let mut saw = seen_by(&self.0, site);
-        saw.raise(Dot::ZERO.site, forgotten);
+        saw.raise(Dot::ZERO.site, purged_stamp);
         let (counted, mut taken) = (self.shares(|write| &write.counted), self.shares(|write| &write.taken));
         prune_records(&mut taken, dot.stamp);
         let mut write = Write { dot, saw, life: dot, row: None, cells: vec![], counted, taken, elements: vec![] };
@@ -246,13 +248,13 @@ impl Version {
             None => write.taken.clone_from(&write.counted),
             Some(mut row) => {
                 rules.normalise(&mut row);
-                let before = self.shown(rules);
+                let before = self.visible_row(rules);
                 if let Some(before) = &before {
                     write.life = self.candidates(rules).map(|write| write.life).max().unwrap_or(dot);
                     write.cells = self.cells_after(rules, dot, before, &row);
                     write.cells.retain(|(_, cell)| *cell != write.life);
                 }
-                increments = count(rules, &mut write, before.as_ref(), &row);
+                increments = update_counters(rules, &mut write, before.as_ref(), &row);
                 write.elements = self.elements_after(rules, dot, &row)?;
                 write.row = Some(row);
             }
@@ -262,13 +264,18 @@ impl Version {
     }
 
     /// Returns the visible row with `increment` subtracted, or `None` if the increment no longer contributes to it.
-    pub(super) fn without(&self, rules: Rules<'_>, increment: &Increment) -> Option<Row> {
-        let is_its = |share: &&Share| share.column == increment.column && share.began == increment.began;
-        self.shares(|write| &write.counted).iter().find(is_its)?;
-        if self.shares(|write| &write.taken).iter().find(is_its).is_some_and(|share| share.stamp >= increment.stamp) {
+    pub(super) fn row_without(&self, rules: Rules<'_>, increment: &Increment) -> Option<Row> {
+        let is_same_share = |share: &&Share| share.column == increment.column && share.began == increment.began;
+        self.shares(|write| &write.counted).iter().find(is_same_share)?;
+        if self
+            .shares(|write| &write.taken)
+            .iter()
+            .find(is_same_share)
+            .is_some_and(|share| share.stamp >= increment.stamp)
+        {
             return None;
         }
-        let (mut row, at) = (self.shown(rules)?, rules.table.position(increment.column)?);
+        let (mut row, at) = (self.visible_row(rules)?, rules.table.position(increment.column)?);
         row[at] = saturated(i128::from(row[at].as_i64()?) - increment.by);
         Some(row)
     }
@@ -277,17 +284,17 @@ impl Version {
     /// except that an UPDATE which changes nothing counts as writing all columns.
     fn cells_after(&self, rules: Rules<'_>, dot: Dot, before: &Row, row: &Row) -> Vec<(ColumnId, Dot)> {
         let restates = before.iter().zip(row).all(|(old, new)| is_same(old, new));
-        let cell = |(at, column): (usize, ColumnId)| match self.source(rules, column) {
+        let cell = |(at, column): (usize, ColumnId)| match self.winning_write(rules, column) {
             Some(source) if !restates && is_same(&before[at], &row[at]) => (column, source.cell(column)),
             _ => (column, dot),
         };
-        rules.treated(Treatment::Replaced).map(cell).collect()
+        rules.columns_with(ColumnResolution::Replaced).map(cell).collect()
     }
 
     /// Returns the elements of the sets in `row`, each tagged with the write that added it.
     fn elements_after(&self, rules: Rules<'_>, dot: Dot, row: &Row) -> Result<Vec<Element>> {
         let mut after = vec![];
-        for (at, column) in rules.treated(Treatment::Merged(Merge::Set)) {
+        for (at, column) in rules.columns_with(ColumnResolution::Merged(Merge::Set)) {
             let name = &rules.table.columns[at].name;
             let null = || Error::new(ErrorKind::NotNullViolation, format!("set \"{name}\" cannot contain NULL"));
             let wanted: Vec<&str> = texts(&row[at]).collect::<Option<_>>().ok_or_else(null)?;
@@ -316,10 +323,10 @@ pub(super) fn seen_by(replaced: &[Write], site: SiteId) -> Clock {
 }
 
 /// Adjusts the writing site's shares so that each counter has its value in `row`. Returns the increments.
-fn count(rules: Rules<'_>, write: &mut Write, before: Option<&Row>, row: &Row) -> Vec<Increment> {
+fn update_counters(rules: Rules<'_>, write: &mut Write, before: Option<&Row>, row: &Row) -> Vec<Increment> {
     let (dot, mut increments) = (write.dot, vec![]);
-    for (at, column) in rules.treated(Treatment::Merged(Merge::Counter)) {
-        let by = i128::from(row[at].as_i64().unwrap_or(0)) - total(column, &write.counted, &write.taken);
+    for (at, column) in rules.columns_with(ColumnResolution::Merged(Merge::Counter)) {
+        let by = i128::from(row[at].as_i64().unwrap_or(0)) - counter_value(column, &write.counted, &write.taken);
         if by == 0 || before.is_some_and(|before| before[at] == row[at]) {
             continue;
         }
@@ -336,7 +343,7 @@ fn count(rules: Rules<'_>, write: &mut Write, before: Option<&Row>, row: &Row) -
 }
 
 /// Computes the value of a counter.
-pub(super) fn total(column: ColumnId, counted: &[Share], taken: &[Share]) -> i128 {
+pub(super) fn counter_value(column: ColumnId, counted: &[Share], taken: &[Share]) -> i128 {
     let undone = |deleted: &Share| taken.iter().filter(|t| t.undoes_part_of(deleted)).map(|t| t.sum).sum::<i128>();
     let gone = |share: &Share| {
         taken.iter().find(|t| t.column == column && t.began == share.began).map_or(0, |t| t.sum - undone(t))

@@ -9,8 +9,8 @@ use crate::{Error, ErrorKind, Result, SqlType, TextBudget, Value, Zone};
 /// The maximum number of dimensions, as in PostgreSQL.
 const MAX_DEPTH: usize = 6;
 
-fn malformed(text: &str, why: &str) -> Error {
-    Error::new(ErrorKind::InvalidText, format!("malformed array literal: \"{}\"", excerpt(text))).detail(why)
+fn malformed(text: &str, detail: &str) -> Error {
+    Error::new(ErrorKind::InvalidText, format!("malformed array literal: \"{}\"", excerpt(text))).detail(detail)
 }
 
 /// Parses an array with elements of type `item`, using the given session time zone.
@@ -41,8 +41,8 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn bad(&self, why: &str) -> Error {
-        malformed(self.text, why)
+    fn bad(&self, detail: &str) -> Error {
+        malformed(self.text, detail)
     }
 
     fn skip_space(&mut self) {
@@ -100,7 +100,7 @@ impl Reader<'_> {
         let quoted = self.eat('"');
         let mut escaped = false;
         // The length of `raw` without trailing unquoted whitespace.
-        let mut kept = 0;
+        let mut trimmed_len = 0;
         let mut chars = self.rest.char_indices();
         let end = loop {
             let Some((at, c)) = chars.next() else { return Err(self.bad("Unexpected end of input.")) };
@@ -108,7 +108,7 @@ impl Reader<'_> {
                 '\\' => {
                     let Some((_, next)) = chars.next() else { return Err(self.bad("Unexpected end of input.")) };
                     raw.push(next);
-                    kept = raw.len();
+                    trimmed_len = raw.len();
                     escaped = true;
                 }
                 '"' if quoted => break at + 1,
@@ -118,13 +118,13 @@ impl Reader<'_> {
                 c => {
                     raw.push(c);
                     if quoted || !c.is_ascii_whitespace() {
-                        kept = raw.len();
+                        trimmed_len = raw.len();
                     }
                 }
             }
         };
         self.rest = &self.rest[end..];
-        raw.truncate(kept);
+        raw.truncate(trimmed_len);
         if quoted {
             return parse_in(item, &raw, self.zone);
         }
@@ -206,14 +206,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_survives(items in prop::collection::vec("[^\0]{0,12}", 0..6)) {
+        fn text_elements_round_trip(items in prop::collection::vec("[^\0]{0,12}", 0..6)) {
             let ty = SqlType::Array(Box::new(SqlType::Text));
             let value = Value::Array(items.into_iter().map(Value::Text).collect());
             prop_assert_eq!(parse(&ty, &to_text(&ty, &value)).ok(), Some(value));
         }
 
         #[test]
-        fn no_text_panics(any in ".{0,40}", close in "[{},\"\\\\ 0-9nul\\[\\]=]{0,40}") {
+        fn parsing_never_panics(any in ".{0,40}", close in "[{},\"\\\\ 0-9nul\\[\\]=]{0,40}") {
             for item in [SqlType::Int4, SqlType::Text, SqlType::Array(Box::new(SqlType::Text))] {
                 let _ = (parse_array(&item, &any, &Zone::UTC), parse_array(&item, &close, &Zone::UTC));
             }

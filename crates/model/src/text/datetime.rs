@@ -52,7 +52,7 @@ fn days_in_month(year: i64, month: u32) -> u32 {
 }
 
 /// The reason why a date or time could not be parsed.
-enum Flaw {
+enum ParseFailure {
     /// The text is malformed.
     Syntax,
     /// A field is out of range.
@@ -60,32 +60,34 @@ enum Flaw {
     /// The time zone is unknown.
     Zone(String),
     /// The input is valid in PostgreSQL but not supported by Atoll.
-    Refused(&'static str),
+    Unsupported(&'static str),
 }
 
-impl Flaw {
+impl ParseFailure {
     fn error(self, type_name: &str, text: &str) -> Error {
         match self {
-            Flaw::Syntax => Error::new(
+            ParseFailure::Syntax => Error::new(
                 ErrorKind::InvalidDatetime,
                 format!("invalid input syntax for type {type_name}: \"{}\"", excerpt(text)),
             ),
-            Flaw::Range => Error::new(
+            ParseFailure::Range => Error::new(
                 ErrorKind::DatetimeOverflow,
                 format!("date/time field value out of range: \"{}\"", excerpt(text)),
             ),
-            Flaw::Zone(zone) => {
+            ParseFailure::Zone(zone) => {
                 Error::new(ErrorKind::InvalidParameterValue, format!("time zone \"{}\" not recognized", excerpt(&zone)))
                     .hint("Specify the zone's full name, such as Europe/Berlin, or its offset from UTC, such as +02.")
             }
-            Flaw::Refused(why) => Error::unsupported(format!("{type_name} \"{}\": {why}", excerpt(text))),
+            ParseFailure::Unsupported(reason) => {
+                Error::unsupported(format!("{type_name} \"{}\": {reason}", excerpt(text)))
+            }
         }
     }
 }
 
 /// The date, time of day and UTC offset found in the input.
 #[derive(Default)]
-struct Moment {
+struct DateTimeFields {
     days: Option<i64>,
     micros: Option<i64>,
     offset: Option<Offset>,
@@ -107,11 +109,11 @@ impl<'a> Scanner<'a> {
         self.rest.first().copied()
     }
     fn eat(&mut self, byte: u8) -> bool {
-        let found = self.peek() == Some(byte);
-        if found {
+        let parsed = self.peek() == Some(byte);
+        if parsed {
             self.rest = &self.rest[1..];
         }
-        found
+        parsed
     }
     fn run(&mut self, of: impl Fn(u8) -> bool) -> &'a [u8] {
         let len = self.rest.iter().position(|b| !of(*b)).unwrap_or(self.rest.len());
@@ -120,12 +122,12 @@ impl<'a> Scanner<'a> {
         run
     }
     /// Reads a number of at most nine digits. Returns its value and digit count.
-    fn number(&mut self) -> Result<(i64, usize), Flaw> {
+    fn number(&mut self) -> Result<(i64, usize), ParseFailure> {
         let digits = self.run(|b| b.is_ascii_digit());
         match digits.len() {
-            0 => Err(Flaw::Syntax),
+            0 => Err(ParseFailure::Syntax),
             1..=9 => Ok((digits.iter().fold(0, |n, d| n * 10 + i64::from(d - b'0')), digits.len())),
-            _ => Err(Flaw::Range),
+            _ => Err(ParseFailure::Range),
         }
     }
 }
@@ -138,18 +140,18 @@ fn iso_date(bytes: &[u8]) -> Option<(i64, u32, u32)> {
     Some((i64::from(year), digit(m1)? * 10 + digit(m2)?, digit(d1)? * 10 + digit(d2)?))
 }
 
-fn checked_days(year: i64, month: i64, day: i64, bc: bool) -> Result<i64, Flaw> {
+fn checked_days(year: i64, month: i64, day: i64, bc: bool) -> Result<i64, ParseFailure> {
     let year = if bc { 1 - year } else { year };
-    let (Ok(month), Ok(day)) = (u32::try_from(month), u32::try_from(day)) else { return Err(Flaw::Range) };
+    let (Ok(month), Ok(day)) = (u32::try_from(month), u32::try_from(day)) else { return Err(ParseFailure::Range) };
     if (!bc && year < 1)
         || (bc && year > 0)
         || !(1..=12).contains(&month)
         || !(1..=days_in_month(year, month)).contains(&day)
     {
-        return Err(Flaw::Range);
+        return Err(ParseFailure::Range);
     }
     let days = days_from_civil(year, month, day);
-    if DATES.contains(&days) { Ok(days) } else { Err(Flaw::Range) }
+    if DATES.contains(&days) { Ok(days) } else { Err(ParseFailure::Range) }
 }
 
 /// Returns true if the text ends with BC or AD.
@@ -158,41 +160,46 @@ fn ends_with_era(body: &[u8]) -> bool {
     era.eq_ignore_ascii_case(b" bc") || era.eq_ignore_ascii_case(b" ad")
 }
 
-fn moment(text: &str, order: DateOrder) -> Result<Moment, Flaw> {
+fn parse_fields(text: &str, order: DateOrder) -> Result<DateTimeFields, ParseFailure> {
     let body = text.trim_ascii().as_bytes();
     if let Some((y, m, d)) = body.get(..10).and_then(iso_date)
         && matches!(body.get(10), None | Some(b' ' | b'T' | b't'))
         && !ends_with_era(body)
     {
-        let mut found = Moment { days: Some(checked_days(y, i64::from(m), i64::from(d), false)?), ..Moment::default() };
+        let mut parsed = DateTimeFields {
+            days: Some(checked_days(y, i64::from(m), i64::from(d), false)?),
+            ..DateTimeFields::default()
+        };
         if body.len() > 10 {
             let mut scanner = Scanner { rest: &body[11..] };
             scanner.run(|b| b == b' ');
             if scanner.peek().is_some() {
-                time_of_day(&mut scanner, &mut found)?;
-                tail(&mut scanner, &mut found)?;
+                time_of_day(&mut scanner, &mut parsed)?;
+                parse_suffix(&mut scanner, &mut parsed)?;
             }
         }
-        return Ok(found);
+        return Ok(parsed);
     }
-    general(body, order)
+    parse_general(body, order)
 }
 
 /// Parses any arrangement of date, time, zone and era that the ISO fast path does not handle.
-fn general(body: &[u8], order: DateOrder) -> Result<Moment, Flaw> {
+fn parse_general(body: &[u8], order: DateOrder) -> Result<DateTimeFields, ParseFailure> {
     let word = String::from_utf8_lossy(body).to_ascii_lowercase();
     match word.as_str() {
-        "epoch" => return Ok(Moment { days: Some(0), micros: Some(0), offset: Some(Offset::Seconds(0)) }),
-        "infinity" | "-infinity" | "+infinity" => return Err(Flaw::Refused("infinite dates are not supported")),
+        "epoch" => return Ok(DateTimeFields { days: Some(0), micros: Some(0), offset: Some(Offset::Seconds(0)) }),
+        "infinity" | "-infinity" | "+infinity" => {
+            return Err(ParseFailure::Unsupported("infinite dates are not supported"));
+        }
         "now" | "today" | "tomorrow" | "yesterday" => {
-            return Err(Flaw::Refused("use now() or current_date instead"));
+            return Err(ParseFailure::Unsupported("use now() or current_date instead"));
         }
         _ => {}
     }
     let bc = word.ends_with(" bc");
     let era = if ends_with_era(body) { 3 } else { 0 };
     let mut scanner = Scanner { rest: &body[..body.len() - era] };
-    let mut found = Moment::default();
+    let mut parsed = DateTimeFields::default();
     // The numeric fields with their digit counts, and the named month with its position among them.
     let mut fields: Vec<(i64, usize)> = Vec::new();
     let mut months: Option<(usize, i64)> = None;
@@ -203,11 +210,11 @@ fn general(body: &[u8], order: DateOrder) -> Result<Moment, Flaw> {
         if next.is_ascii_digit() {
             let before = scanner.rest;
             let run = scanner.run(|b| b.is_ascii_digit());
-            if scanner.peek() == Some(b':') && found.micros.is_none() {
+            if scanner.peek() == Some(b':') && parsed.micros.is_none() {
                 scanner.rest = before;
-                time_of_day(&mut scanner, &mut found)?;
+                time_of_day(&mut scanner, &mut parsed)?;
                 if matches!(scanner.peek(), Some(b'+' | b'-' | b'z' | b'Z')) {
-                    zone(&mut scanner, &mut found)?;
+                    zone(&mut scanner, &mut parsed)?;
                 }
                 continue;
             }
@@ -227,27 +234,27 @@ fn general(body: &[u8], order: DateOrder) -> Result<Moment, Flaw> {
             let name = String::from_utf8_lossy(scanner.run(|b| b.is_ascii_alphabetic())).to_ascii_lowercase();
             if let Some(month) = month_named(&name) {
                 if months.replace((fields.len(), month)).is_some() {
-                    return Err(Flaw::Syntax);
+                    return Err(ParseFailure::Syntax);
                 }
                 let _ = scanner.eat(b'-') || scanner.eat(b'/') || scanner.eat(b'.');
             } else if is_weekday(&name) {
                 // As in PostgreSQL, the weekday is not checked against the date.
-            } else if found.micros.is_some() {
-                named_zone(&name, &mut scanner, &mut found)?;
+            } else if parsed.micros.is_some() {
+                named_zone(&name, &mut scanner, &mut parsed)?;
             } else {
-                return Err(Flaw::Syntax);
+                return Err(ParseFailure::Syntax);
             }
-        } else if matches!(next, b'+' | b'-') && found.micros.is_some() && found.offset.is_none() {
-            zone(&mut scanner, &mut found)?;
+        } else if matches!(next, b'+' | b'-') && parsed.micros.is_some() && parsed.offset.is_none() {
+            zone(&mut scanner, &mut parsed)?;
         } else {
-            return Err(Flaw::Syntax);
+            return Err(ParseFailure::Syntax);
         }
         if fields.len() > 3 {
-            return Err(Flaw::Syntax);
+            return Err(ParseFailure::Syntax);
         }
     }
     let (year, month, day) = match (fields.as_slice(), months) {
-        ([], None) if found.micros.is_some() => return Ok(found),
+        ([], None) if parsed.micros.is_some() => return Ok(parsed),
         (&[a, b, c], None) if a.1 >= 3 => (a, b.0, c.0),
         (&[a, b, c], None) if slashed || c.1 >= 2 => match order {
             DateOrder::Mdy => (c, a.0, b.0),
@@ -257,14 +264,14 @@ fn general(body: &[u8], order: DateOrder) -> Result<Moment, Flaw> {
         (&[a, b], Some((at, month))) if a.1 >= 3 && at > 0 => (a, month, b.0),
         (&[a, b], Some((_, month))) if order == DateOrder::Ymd && b.1 < 3 => (a, month, b.0),
         (&[a, b], Some((_, month))) => (b, month, a.0),
-        _ => return Err(Flaw::Syntax),
+        _ => return Err(ParseFailure::Syntax),
     };
     let year = match year {
         (y, 1 | 2) if !bc => y + if y < 70 { 2000 } else { 1900 },
         (y, _) => y,
     };
-    found.days = Some(checked_days(year, month, day, bc)?);
-    Ok(found)
+    parsed.days = Some(checked_days(year, month, day, bc)?);
+    Ok(parsed)
 }
 
 fn is_weekday(name: &str) -> bool {
@@ -295,10 +302,10 @@ fn month_named(name: &str) -> Option<i64> {
 }
 
 /// Parses `HH:MM[:SS[.ffffff]]`.
-fn time_of_day(scanner: &mut Scanner<'_>, found: &mut Moment) -> Result<(), Flaw> {
+fn time_of_day(scanner: &mut Scanner<'_>, parsed: &mut DateTimeFields) -> Result<(), ParseFailure> {
     let (hour, _) = scanner.number()?;
     if !scanner.eat(b':') {
-        return Err(Flaw::Syntax);
+        return Err(ParseFailure::Syntax);
     }
     // PostgreSQL accepts `03:` as `03:00`, and `03:04:` as `03:04:00`.
     let minute = if scanner.peek().is_some_and(|b| b.is_ascii_digit()) { scanner.number()?.0 } else { 0 };
@@ -306,7 +313,7 @@ fn time_of_day(scanner: &mut Scanner<'_>, found: &mut Moment) -> Result<(), Flaw
     if scanner.eat(b':') && scanner.peek().is_some_and(|b| b.is_ascii_digit()) {
         let (second, _) = scanner.number()?;
         if second > 60 {
-            return Err(Flaw::Range);
+            return Err(ParseFailure::Range);
         }
         micros = second * MICROS_PER_SECOND;
         if scanner.eat(b'.') {
@@ -314,9 +321,9 @@ fn time_of_day(scanner: &mut Scanner<'_>, found: &mut Moment) -> Result<(), Flaw
         }
     }
     if hour > 24 || minute > 59 || (hour == 24 && (minute > 0 || micros > 0)) {
-        return Err(Flaw::Range);
+        return Err(ParseFailure::Range);
     }
-    found.micros = Some((hour * 60 + minute) * 60 * MICROS_PER_SECOND + micros);
+    parsed.micros = Some((hour * 60 + minute) * 60 * MICROS_PER_SECOND + micros);
     Ok(())
 }
 
@@ -327,52 +334,52 @@ pub(super) fn fraction(digits: &[u8]) -> i64 {
 }
 
 /// Parses the optional AM/PM marker and time zone after the time of an ISO timestamp.
-fn tail(scanner: &mut Scanner<'_>, found: &mut Moment) -> Result<(), Flaw> {
+fn parse_suffix(scanner: &mut Scanner<'_>, parsed: &mut DateTimeFields) -> Result<(), ParseFailure> {
     loop {
         scanner.run(|b| b == b' ');
         match scanner.peek() {
             None => return Ok(()),
-            Some(b'+' | b'-') if found.offset.is_none() => zone(scanner, found)?,
+            Some(b'+' | b'-') if parsed.offset.is_none() => zone(scanner, parsed)?,
             Some(b) if b.is_ascii_alphabetic() => {
                 let name = String::from_utf8_lossy(scanner.run(|b| b.is_ascii_alphabetic())).to_ascii_lowercase();
-                named_zone(&name, scanner, found)?;
+                named_zone(&name, scanner, parsed)?;
             }
-            Some(_) => return Err(Flaw::Syntax),
+            Some(_) => return Err(ParseFailure::Syntax),
         }
     }
 }
 
 /// Parses AM, PM or a time zone name. `name` is the alphabetic prefix that has already been read.
-fn named_zone(name: &str, scanner: &mut Scanner<'_>, found: &mut Moment) -> Result<(), Flaw> {
+fn named_zone(name: &str, scanner: &mut Scanner<'_>, parsed: &mut DateTimeFields) -> Result<(), ParseFailure> {
     let rest = String::from_utf8_lossy(scanner.run(|b| !matches!(b, b' ' | b','))).into_owned();
     match name {
         "am" | "pm" if rest.is_empty() => {
-            let micros = found.micros.ok_or(Flaw::Syntax)?;
+            let micros = parsed.micros.ok_or(ParseFailure::Syntax)?;
             let noon = MICROS_PER_DAY / 2;
             if micros >= noon + 3600 * MICROS_PER_SECOND {
-                return Err(Flaw::Range);
+                return Err(ParseFailure::Range);
             }
-            found.micros = Some(micros % noon + if name == "pm" { noon } else { 0 });
+            parsed.micros = Some(micros % noon + if name == "pm" { noon } else { 0 });
         }
-        _ if found.offset.is_some() => return Err(Flaw::Syntax),
-        "z" | "utc" if rest.is_empty() => found.offset = Some(Offset::Seconds(0)),
+        _ if parsed.offset.is_some() => return Err(ParseFailure::Syntax),
+        "z" | "utc" if rest.is_empty() => parsed.offset = Some(Offset::Seconds(0)),
         _ => {
             let name = format!("{name}{rest}");
-            found.offset = Some(Offset::Of(Zone::named(&name).map_err(|_| Flaw::Zone(name))?));
+            parsed.offset = Some(Offset::Of(Zone::named(&name).map_err(|_| ParseFailure::Zone(name))?));
         }
     }
     Ok(())
 }
 
 /// Parses `Z`, `±HH`, `±HHMM` or `±HH:MM[:SS]`.
-fn zone(scanner: &mut Scanner<'_>, found: &mut Moment) -> Result<(), Flaw> {
+fn zone(scanner: &mut Scanner<'_>, parsed: &mut DateTimeFields) -> Result<(), ParseFailure> {
     if scanner.eat(b'Z') || scanner.eat(b'z') {
-        found.offset = Some(Offset::Seconds(0));
+        parsed.offset = Some(Offset::Seconds(0));
         return Ok(());
     }
     let negative = scanner.eat(b'-');
     if !negative && !scanner.eat(b'+') {
-        return Err(Flaw::Syntax);
+        return Err(ParseFailure::Syntax);
     }
     let (first, len) = scanner.number()?;
     let (mut hours, mut minutes, mut seconds) = (first, 0, 0);
@@ -386,13 +393,13 @@ fn zone(scanner: &mut Scanner<'_>, found: &mut Moment) -> Result<(), Flaw> {
             }
         }
         3 | 4 => (hours, minutes) = (first / 100, first % 100),
-        _ => return Err(Flaw::Syntax),
+        _ => return Err(ParseFailure::Syntax),
     }
     if hours > 15 || minutes > 59 || seconds > 59 {
-        return Err(Flaw::Range);
+        return Err(ParseFailure::Range);
     }
     let offset = (hours * 60 + minutes) * 60 + seconds;
-    found.offset = Some(Offset::Seconds(if negative { -offset } else { offset }));
+    parsed.offset = Some(Offset::Seconds(if negative { -offset } else { offset }));
     Ok(())
 }
 
@@ -401,7 +408,7 @@ fn zone(scanner: &mut Scanner<'_>, found: &mut Moment) -> Result<(), Flaw> {
 /// # Errors
 /// 22007 or 22008. 0A000 for infinities and for words such as `today` that depend on the clock.
 pub fn parse_date(text: &str, zone: &Zone) -> Result<i32> {
-    let days = moment(text, zone.dates().order).and_then(|m| m.days.ok_or(Flaw::Syntax));
+    let days = parse_fields(text, zone.dates().order).and_then(|m| m.days.ok_or(ParseFailure::Syntax));
     // `checked_days` guarantees that the value fits.
     days.map(|d| d as i32).map_err(|f| f.error("date", text))
 }
@@ -412,8 +419,10 @@ pub fn parse_date(text: &str, zone: &Zone) -> Result<i32> {
 /// As [`parse_date`].
 pub fn parse_time(text: &str) -> Result<i64> {
     // Any date in the input is ignored, so the field order does not matter.
-    let micros = moment(text, DateOrder::Mdy).and_then(|m| m.micros.ok_or(Flaw::Syntax));
-    micros.and_then(|m| if m > MICROS_PER_DAY { Err(Flaw::Range) } else { Ok(m) }).map_err(|f| f.error("time", text))
+    let micros = parse_fields(text, DateOrder::Mdy).and_then(|m| m.micros.ok_or(ParseFailure::Syntax));
+    micros
+        .and_then(|m| if m > MICROS_PER_DAY { Err(ParseFailure::Range) } else { Ok(m) })
+        .map_err(|f| f.error("time", text))
 }
 
 /// Parses a `timestamp` into microseconds since 1970-01-01 00:00. A time zone in the input is ignored, as in
@@ -422,8 +431,8 @@ pub fn parse_time(text: &str) -> Result<i64> {
 /// # Errors
 /// As [`parse_date`].
 pub fn parse_timestamp(text: &str, zone: &Zone) -> Result<i64> {
-    moment(text, zone.dates().order)
-        .and_then(|found| micros(&found).filter(|m| TIMESTAMPS.contains(m)).ok_or_else(|| without(&found)))
+    parse_fields(text, zone.dates().order)
+        .and_then(|parsed| micros(&parsed).filter(|m| TIMESTAMPS.contains(m)).ok_or_else(|| timestamp_failure(&parsed)))
         .map_err(|f| f.error("timestamp", text))
 }
 
@@ -433,38 +442,38 @@ pub fn parse_timestamp(text: &str, zone: &Zone) -> Result<i64> {
 /// # Errors
 /// As [`parse_date`], and 22023 for an unknown time zone name.
 pub fn parse_timestamptz(text: &str, zone: &Zone) -> Result<i64> {
-    let read = |found: Moment| {
-        let local = micros(&found).ok_or_else(|| without(&found))?;
-        let moment = match &found.offset {
+    let read = |parsed: DateTimeFields| {
+        let local = micros(&parsed).ok_or_else(|| timestamp_failure(&parsed))?;
+        let moment = match &parsed.offset {
             Some(Offset::Seconds(ahead)) => local.checked_sub(ahead * MICROS_PER_SECOND),
-            Some(Offset::Of(zone)) => Some(zone.moment(local)),
-            None => Some(zone.moment(local)),
+            Some(Offset::Of(zone)) => Some(zone.to_instant(local)),
+            None => Some(zone.to_instant(local)),
         };
-        moment.filter(|m| TIMESTAMPS.contains(m)).ok_or(Flaw::Range)
+        moment.filter(|m| TIMESTAMPS.contains(m)).ok_or(ParseFailure::Range)
     };
-    moment(text, zone.dates().order).and_then(read).map_err(|f| f.error("timestamp with time zone", text))
+    parse_fields(text, zone.dates().order).and_then(read).map_err(|f| f.error("timestamp with time zone", text))
 }
 
 /// Returns true if the value of `text` as a `timestamptz` depends on the session time zone.
-pub fn is_local(text: &str) -> bool {
-    moment(text, DateOrder::Mdy).is_ok_and(|found| found.days.is_some() && found.offset.is_none())
+pub fn depends_on_time_zone(text: &str) -> bool {
+    parse_fields(text, DateOrder::Mdy).is_ok_and(|parsed| parsed.days.is_some() && parsed.offset.is_none())
 }
 
 /// Returns true if the value or validity of `text` as a date depends on the session's field order.
-pub fn is_ordered(text: &str) -> bool {
-    let read = |order| moment(text, order).ok().map(|found| found.days);
+pub fn depends_on_date_order(text: &str) -> bool {
+    let read = |order| parse_fields(text, order).ok().map(|parsed| parsed.days);
     let mdy = read(DateOrder::Mdy);
     mdy != read(DateOrder::Dmy) || mdy != read(DateOrder::Ymd)
 }
 
 /// Returns the local timestamp in microseconds, or `None` if there is no date or the value overflows.
-fn micros(found: &Moment) -> Option<i64> {
-    found.days?.checked_mul(MICROS_PER_DAY)?.checked_add(found.micros.unwrap_or(0))
+fn micros(parsed: &DateTimeFields) -> Option<i64> {
+    parsed.days?.checked_mul(MICROS_PER_DAY)?.checked_add(parsed.micros.unwrap_or(0))
 }
 
 /// Returns the error for a parsed date or time that is not a valid timestamp.
-fn without(found: &Moment) -> Flaw {
-    if found.days.is_none() { Flaw::Syntax } else { Flaw::Range }
+fn timestamp_failure(parsed: &DateTimeFields) -> ParseFailure {
+    if parsed.days.is_none() { ParseFailure::Syntax } else { ParseFailure::Range }
 }
 
 /// Writes a date in the session's style. The ISO style is `YYYY-MM-DD`, followed by ` BC` if needed.
@@ -484,20 +493,20 @@ fn write_civil(days: i64, out: &mut Vec<u8>) -> bool {
     let year = if bc { 1 - year } else { year };
     match u32::try_from(year) {
         Ok(y @ 0..=9999) => {
-            two(y / 100, out);
-            two(y % 100, out);
+            write_two_digits(y / 100, out);
+            write_two_digits(y % 100, out);
         }
         _ => write_int(year, out),
     }
     out.push(b'-');
-    two(month, out);
+    write_two_digits(month, out);
     out.push(b'-');
-    two(day, out);
+    write_two_digits(day, out);
     bc
 }
 
 /// Writes a number below 100 as two digits.
-pub(super) fn two(n: u32, out: &mut Vec<u8>) {
+pub(super) fn write_two_digits(n: u32, out: &mut Vec<u8>) {
     out.extend_from_slice(&[b'0' + (n / 10 % 10) as u8, b'0' + (n % 10) as u8]);
 }
 
@@ -522,11 +531,11 @@ pub fn write_time(micros: i64, out: &mut Vec<u8>) {
     // A time outside 0 to 24 hours indicates a bug elsewhere, but must not cause a panic.
     let micros = micros.clamp(0, MICROS_PER_DAY);
     let seconds = (micros / MICROS_PER_SECOND) as u32;
-    two(seconds / 3600, out);
+    write_two_digits(seconds / 3600, out);
     out.push(b':');
-    two(seconds / 60 % 60, out);
+    write_two_digits(seconds / 60 % 60, out);
     out.push(b':');
-    two(seconds % 60, out);
+    write_two_digits(seconds % 60, out);
     write_fraction(micros % MICROS_PER_SECOND, out);
 }
 
@@ -537,21 +546,21 @@ pub fn write_timestamp(micros: i64, zone: &Zone, out: &mut Vec<u8>) {
         let (days, micros) = (micros.div_euclid(MICROS_PER_DAY), micros.rem_euclid(MICROS_PER_DAY));
         return styles::write(zone.dates(), days, Some(micros), "", out);
     }
-    write_moment(micros, "", out);
+    write_iso_timestamp(micros, "", out);
 }
 
 /// Writes the local time in `zone` and its UTC offset. The ISO style is `YYYY-MM-DD HH:MM:SS[.ffffff]+HH`.
 pub fn write_timestamptz(micros: i64, zone: &Zone, out: &mut Vec<u8>) {
     if zone.dates().form != DateForm::Iso {
-        return styles::write_moment(micros, zone, out);
+        return styles::write_zoned(micros, zone, out);
     }
     if zone.is_utc() {
-        return write_moment(micros, "+00", out);
+        return write_iso_timestamp(micros, "+00", out);
     }
-    write_moment(zone.local(micros), &offset_text(zone.offset(micros)), out);
+    write_iso_timestamp(zone.to_local(micros), &offset_text(zone.offset(micros)), out);
 }
 
-fn write_moment(micros: i64, zone: &str, out: &mut Vec<u8>) {
+fn write_iso_timestamp(micros: i64, zone: &str, out: &mut Vec<u8>) {
     let bc = write_civil(micros.div_euclid(MICROS_PER_DAY), out);
     out.push(b' ');
     write_time(micros.rem_euclid(MICROS_PER_DAY), out);

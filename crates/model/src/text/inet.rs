@@ -79,14 +79,14 @@ impl Inet {
 
     /// Returns the network address, with the host bits cleared.
     pub fn network(self) -> Inet {
-        let kept = |all: u32, address: u128| match all - u32::from(self.bits) {
+        let mask = |all: u32, address: u128| match all - u32::from(self.bits) {
             host if host >= 128 => 0,
             host => address >> host << host,
         };
         let address = match self.address {
             // A masked 32-bit value still fits in 32 bits.
-            IpAddr::V4(v4) => IpAddr::V4((kept(32, u32::from(v4).into()) as u32).into()),
-            IpAddr::V6(v6) => IpAddr::V6(kept(128, v6.into()).into()),
+            IpAddr::V4(v4) => IpAddr::V4((mask(32, u32::from(v4).into()) as u32).into()),
+            IpAddr::V6(v6) => IpAddr::V6(mask(128, v6.into()).into()),
         };
         Inet { address, ..self }
     }
@@ -137,7 +137,7 @@ mod tests {
 
     /// The expected values come from PostgreSQL 15.
     #[test]
-    fn forms_are_postgresqls() -> Result<()> {
+    fn formats_match_postgresql() -> Result<()> {
         for (text, want) in [
             ("10.0.0.1/32", "10.0.0.1"),
             ("10.0.0.1/8", "10.0.0.1/8"),

@@ -3,7 +3,7 @@
 //! Invariant: as in PostgreSQL, months, days and microseconds are separate fields and are not converted into each
 //! other. Only fractions carry into the next smaller field, at 30 days per month and 24 hours per day.
 
-use super::datetime::{fraction, two, write_fraction};
+use super::datetime::{fraction, write_fraction, write_two_digits};
 use super::excerpt;
 use super::number::write_int;
 use crate::{Error, ErrorKind, Result};
@@ -76,14 +76,14 @@ pub fn write_interval(interval: Interval, out: &mut Vec<u8>) {
         let magnitude = micros.unsigned_abs();
         let seconds = magnitude / SECOND as u64;
         match u32::try_from(seconds / 3600) {
-            Ok(h @ 0..=99) => two(h, out),
+            Ok(h @ 0..=99) => write_two_digits(h, out),
             _ => write_int(seconds / 3600, out),
         }
         out.push(b':');
         // These are remainders modulo 60, so the casts are lossless.
-        two((seconds / 60 % 60) as u32, out);
+        write_two_digits((seconds / 60 % 60) as u32, out);
         out.push(b':');
-        two((seconds % 60) as u32, out);
+        write_two_digits((seconds % 60) as u32, out);
         write_fraction((magnitude % SECOND as u64) as i64, out);
     }
 }
@@ -323,13 +323,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn reads_back(months: i32, days: i32, micros in -i64::MAX..=i64::MAX) {
+        fn intervals_round_trip(months: i32, days: i32, micros in -i64::MAX..=i64::MAX) {
             let interval = Interval { months, days, micros };
             prop_assert_eq!(parse_interval(&text(interval)).ok(), Some(interval), "{}", text(interval));
         }
 
         #[test]
-        fn no_text_panics(any in ".{0,40}", close in "[-+P0-9.: TYMDHSadyshour@]{0,30}") {
+        fn parsing_and_formatting_never_panic(any in ".{0,40}", close in "[-+P0-9.: TYMDHSadyshour@]{0,30}") {
             let _ = (parse_interval(&any), parse_interval(&close));
             let _ = text(Interval { months: i32::MIN, days: i32::MIN, micros: i64::MIN });
         }

@@ -48,7 +48,7 @@ pub(super) fn read(text: &str, strict: bool) -> Result<Node<'_>> {
     let node = reader.value(0)?;
     reader.space();
     if reader.at < text.len() {
-        return Err(reader.bad());
+        return Err(reader.syntax_error());
     }
     Ok(node)
 }
@@ -102,7 +102,7 @@ pub fn json_parts(text: &str) -> Result<JsonParts<'_>> {
         JsonParts::Scalar
     };
     reader.space();
-    if reader.at < text.len() { Err(reader.bad()) } else { Ok(parts) }
+    if reader.at < text.len() { Err(reader.syntax_error()) } else { Ok(parts) }
 }
 
 struct Reader<'a> {
@@ -115,13 +115,13 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn bad(&self) -> Error {
+    fn syntax_error(&self) -> Error {
         let rest = &self.text[self.at.min(self.text.len())..];
-        let why = match rest.chars().next() {
+        let detail = match rest.chars().next() {
             None => "The input string ended unexpectedly.".to_string(),
             Some(_) => format!("Unexpected input at \"{}\".", excerpt(rest)),
         };
-        Error::new(ErrorKind::InvalidText, "invalid input syntax for type json").detail(why)
+        Error::new(ErrorKind::InvalidText, "invalid input syntax for type json").detail(detail)
     }
 
     fn peek(&self) -> Option<u8> {
@@ -142,7 +142,7 @@ impl<'a> Reader<'a> {
     }
 
     fn expect(&mut self, b: u8) -> Result<()> {
-        if self.eat(b) { Ok(()) } else { Err(self.bad()) }
+        if self.eat(b) { Ok(()) } else { Err(self.syntax_error()) }
     }
 
     fn value(&mut self, depth: usize) -> Result<Node<'a>> {
@@ -191,7 +191,7 @@ impl<'a> Reader<'a> {
                         return Ok(Node::Word(word));
                     }
                 }
-                Err(self.bad())
+                Err(self.syntax_error())
             }
         }
     }
@@ -201,7 +201,7 @@ impl<'a> Reader<'a> {
         while matches!(self.peek(), Some(b'0'..=b'9')) {
             self.at += 1;
         }
-        if self.at == start { Err(self.bad()) } else { Ok(()) }
+        if self.at == start { Err(self.syntax_error()) } else { Ok(()) }
     }
 
     fn number(&mut self) -> Result<Node<'a>> {
@@ -230,14 +230,14 @@ impl<'a> Reader<'a> {
             }
         }
         if self.peek().is_some_and(|b| b.is_ascii_alphanumeric()) {
-            return Err(self.bad());
+            return Err(self.syntax_error());
         }
         Ok(Node::Number(&self.text[start..self.at]))
     }
 
     fn string(&mut self) -> Result<String> {
         if self.peek() != Some(b'"') {
-            return Err(self.bad());
+            return Err(self.syntax_error());
         }
         self.at += 1;
         let mut out = String::new();
@@ -254,14 +254,14 @@ impl<'a> Reader<'a> {
                     return Ok(out);
                 }
                 Some(b'\\') => self.escape(&mut out)?,
-                _ => return Err(self.bad()),
+                _ => return Err(self.syntax_error()),
             }
         }
     }
 
     fn escape(&mut self, out: &mut String) -> Result<()> {
         self.at += 1;
-        let c = self.peek().ok_or_else(|| self.bad())?;
+        let c = self.peek().ok_or_else(|| self.syntax_error())?;
         out.push(match c {
             b'"' | b'\\' | b'/' => c as char,
             b'b' => '\u{8}',
@@ -275,17 +275,17 @@ impl<'a> Reader<'a> {
                 out.push(self.unicode(unit)?);
                 return Ok(());
             }
-            _ => return Err(self.bad()),
+            _ => return Err(self.syntax_error()),
         });
         self.at += 1;
         Ok(())
     }
 
     fn hex(&mut self) -> Result<u32> {
-        let digits = self.text.as_bytes().get(self.at..self.at + 4).ok_or_else(|| self.bad())?;
+        let digits = self.text.as_bytes().get(self.at..self.at + 4).ok_or_else(|| self.syntax_error())?;
         let mut unit = 0;
         for d in digits {
-            unit = unit * 16 + (*d as char).to_digit(16).ok_or_else(|| self.bad())?;
+            unit = unit * 16 + (*d as char).to_digit(16).ok_or_else(|| self.syntax_error())?;
         }
         self.at += 4;
         Ok(unit)
@@ -314,7 +314,7 @@ impl<'a> Reader<'a> {
         }
         match char::from_u32(code) {
             Some(c) => Ok(c),
-            None if self.strict => Err(self.bad()),
+            None if self.strict => Err(self.syntax_error()),
             None => Ok(char::REPLACEMENT_CHARACTER),
         }
     }
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_stand_as_they_were_given() -> Result<()> {
+    fn json_parts_preserves_original_text() -> Result<()> {
         assert_eq!(json_parts("[1.0 , {\"b\":[ ]},\"x\"]")?, JsonParts::Items(vec!["1.0", "{\"b\":[ ]}", "\"x\""]));
         let members = json_parts("{\"b\" : {\"x\":1}, \"a\\n\":null}")?;
         assert_eq!(members, JsonParts::Members(vec![("b".into(), "{\"x\":1}"), ("a\n".into(), "null")]));
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_not_json() {
+    fn rejects_invalid_json() {
         for bad in [
             "",
             "{",
@@ -497,7 +497,7 @@ mod tests {
         }
 
         #[test]
-        fn no_text_panics(text in ".{0,60}") {
+        fn parsing_never_panics(text in ".{0,60}") {
             let _ = (check_json(&text), normalise_jsonb(&text));
         }
     }

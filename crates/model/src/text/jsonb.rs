@@ -248,7 +248,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn texts_are_those_of_jsonb(text in "[\\[\\]{}:,\"a-c0-9.eE+\\- \\\\untrflsu]{0,40}") {
+        fn display_matches_normalised_jsonb(text in "[\\[\\]{}:,\"a-c0-9.eE+\\- \\\\untrflsu]{0,40}") {
             let (parsed, normal) = (Json::parse(&text), normalise_jsonb(&text));
             prop_assert_eq!(parsed.map(|json| json.to_string()).ok(), normal.ok());
         }

@@ -18,9 +18,9 @@ mod numeric;
 
 pub use array::{parse_array, write_quoted_element};
 pub use datetime::{
-    DATES, DateForm, DateOrder, DateStyle, TIMESTAMPS, civil_from_days, days_from_civil, is_local, is_ordered,
-    parse_date, parse_time, parse_timestamp, parse_timestamptz, write_date, write_time, write_timestamp,
-    write_timestamptz,
+    DATES, DateForm, DateOrder, DateStyle, TIMESTAMPS, civil_from_days, days_from_civil, depends_on_date_order,
+    depends_on_time_zone, parse_date, parse_time, parse_timestamp, parse_timestamptz, write_date, write_time,
+    write_timestamp, write_timestamptz,
 };
 pub use inet::Inet;
 pub use interval::{Interval, parse_interval, write_interval};
@@ -32,16 +32,16 @@ pub use numeric::{fits_precision, parse_numeric, parse_numeric_exact, rescale, w
 use crate::{Error, ErrorKind, Result, SqlType, Value, Zone, round_time, round_timestamp};
 
 /// The maximum number of characters of an invalid value that an error message quotes.
-const EXCERPT: usize = 200;
+const MAX_EXCERPT_CHARS: usize = 200;
 
 /// Builds PostgreSQL's error for invalid input text (22P02).
 pub fn invalid_text(type_name: &str, text: &str) -> Error {
     Error::new(ErrorKind::InvalidText, format!("invalid input syntax for type {type_name}: \"{}\"", excerpt(text)))
 }
 
-/// Truncates `text` to [`EXCERPT`] characters.
+/// Truncates `text` to [`MAX_EXCERPT_CHARS`] characters.
 pub(crate) fn excerpt(text: &str) -> String {
-    match text.char_indices().nth(EXCERPT) {
+    match text.char_indices().nth(MAX_EXCERPT_CHARS) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_string(),
     }
@@ -188,8 +188,8 @@ pub fn pad(text: &str, n: u32, out: &mut Vec<u8>) {
 /// 22P02.
 pub fn parse_bool(text: &str) -> Result<bool> {
     let word = text.trim_ascii();
-    let is_prefix = |of: &str, least: usize| {
-        word.len() >= least
+    let is_prefix = |of: &str, min_len: usize| {
+        word.len() >= min_len
             && word.len() <= of.len()
             && word.as_bytes().eq_ignore_ascii_case(&of.as_bytes()[..word.len()])
     };
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn bytea_both_forms() {
+    fn parses_bytea_in_hex_and_escape_format() {
         assert_eq!(parse_bytea("\\x00fF 1a").ok(), Some(vec![0, 255, 26]));
         assert_eq!(parse_bytea("a\\\\b\\001").ok(), Some(vec![b'a', b'\\', b'b', 1]));
         for bad in ["\\x0", "\\xzz", "\\8", "\\", "\\40"] {

@@ -109,10 +109,10 @@ pub fn write_f64(value: f64, out: &mut Vec<u8>) {
     if value.is_nan() || value.is_infinite() {
         return write_special(value.is_nan(), value < 0.0, out);
     }
-    let mut buffer = Shortest::default();
-    // This cannot fail, because `Shortest` is larger than the shortest form of any finite float.
+    let mut buffer = FloatBuffer::default();
+    // This cannot fail, because `FloatBuffer` is larger than the shortest form of any finite float.
     let _ = write!(buffer, "{value:e}");
-    lay_out(buffer.as_bytes(), 15, out);
+    write_g_format(buffer.as_bytes(), 15, out);
 }
 
 /// Writes a `real` with the fewest digits that round-trip.
@@ -123,32 +123,32 @@ pub fn write_f32(value: f32, out: &mut Vec<u8>) {
     if value.is_nan() || value.is_infinite() {
         return write_special(value.is_nan(), value < 0.0, out);
     }
-    let mut buffer = Shortest::default();
+    let mut buffer = FloatBuffer::default();
     // As in `write_f64`.
     let _ = write!(buffer, "{value:e}");
     let shortest = buffer.as_bytes().iter().take_while(|b| **b != b'e').filter(|b| b.is_ascii_digit()).count();
     let exact = f64::from(value);
     let halfway = |neighbour: f32| (exact + f64::from(neighbour)) / 2.0;
     let (low, high) = (halfway(value.next_down()), halfway(value.next_up()));
-    let taken = |candidate: &Shortest| {
+    let is_acceptable = |candidate: &FloatBuffer| {
         let read = std::str::from_utf8(candidate.as_bytes()).ok().and_then(|t| t.parse::<f64>().ok());
         read.is_some_and(|r| r == exact || (low < r && r < high))
     };
     // Nine digits distinguish any two `real` values.
     for digits in shortest..=9 {
-        let mut candidate = Shortest::default();
+        let mut candidate = FloatBuffer::default();
         let _ = write!(candidate, "{value:.*e}", digits - 1);
-        if taken(&candidate) {
+        if is_acceptable(&candidate) {
             buffer = candidate;
             break;
         }
         // The spacing of floats is smaller below a power of two than above it, so the nearest candidate may be out of
         // range while another is in range.
-        if digits == shortest && taken(&buffer) {
+        if digits == shortest && is_acceptable(&buffer) {
             break;
         }
     }
-    lay_out(buffer.as_bytes(), 6, out);
+    write_g_format(buffer.as_bytes(), 6, out);
 }
 
 fn write_special(nan: bool, negative: bool, out: &mut Vec<u8>) {
@@ -163,18 +163,18 @@ fn write_special(nan: bool, negative: bool, out: &mut Vec<u8>) {
 
 /// A buffer for `-d.dddddddddddddddde-xxx`, which takes at most 24 bytes.
 #[derive(Default)]
-struct Shortest {
+struct FloatBuffer {
     bytes: [u8; 32],
     len: usize,
 }
 
-impl Shortest {
+impl FloatBuffer {
     fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
 }
 
-impl std::fmt::Write for Shortest {
+impl std::fmt::Write for FloatBuffer {
     fn write_str(&mut self, s: &str) -> std::fmt::Result {
         let end = self.len + s.len();
         self.bytes.get_mut(self.len..end).ok_or(std::fmt::Error)?.copy_from_slice(s.as_bytes());
@@ -185,7 +185,7 @@ impl std::fmt::Write for Shortest {
 
 /// Reformats `d.ddde±x` as `%g` does: in plain notation if `-4 <= exponent < limit`, otherwise with an exponent of at
 /// least two digits.
-fn lay_out(scientific: &[u8], limit: i32, out: &mut Vec<u8>) {
+fn write_g_format(scientific: &[u8], limit: i32, out: &mut Vec<u8>) {
     let (mantissa, exponent) = match scientific.iter().position(|&b| b == b'e') {
         Some(at) => (&scientific[..at], &scientific[at + 1..]),
         None => (scientific, &b"0"[..]),
@@ -313,7 +313,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn floats_read_back(bits: u64, bits32: u32) {
+        fn floats_round_trip(bits: u64, bits32: u32) {
             let v = f64::from_bits(bits);
             prop_assert!(v.is_nan() || parse_f64(&f64_text(v)).ok().map(f64::to_bits) == Some(bits));
             let v = f32::from_bits(bits32);
@@ -321,7 +321,7 @@ mod tests {
         }
 
         #[test]
-        fn no_text_panics(text in ".{0,60}", digits in "[-+]?[0-9]{0,60}[.]?[0-9]{0,60}(e[-+]?[0-9]{1,12})?") {
+        fn parsing_never_panics(text in ".{0,60}", digits in "[-+]?[0-9]{0,60}[.]?[0-9]{0,60}(e[-+]?[0-9]{1,12})?") {
             for t in [&text, &digits] {
                 let _ = (parse_i16(t), parse_i64(t), parse_f32(t), parse_f64(t));
             }

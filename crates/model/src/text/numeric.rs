@@ -31,7 +31,7 @@ pub fn parse_numeric(text: &str, limits: Option<(u8, i8)>) -> Result<(i128, i8)>
     };
     let mut mantissa: u128 = 0;
     // The number of significant digits accumulated, of fractional digits accumulated, and of integer digits dropped.
-    let (mut taken, mut fraction, mut dropped) = (0u32, 0i64, 0i64);
+    let (mut significant, mut fraction, mut dropped) = (0u32, 0i64, 0i64);
     let (mut any, mut point) = (false, false);
     // The first digit that did not fit, used for rounding if no other digits are dropped.
     let mut next = None;
@@ -39,9 +39,9 @@ pub fn parse_numeric(text: &str, limits: Option<(u8, i8)>) -> Result<(i128, i8)>
         match b {
             b'0'..=b'9' => {
                 any = true;
-                if taken < MAX_DIGITS {
+                if significant < MAX_DIGITS {
                     mantissa = mantissa * 10 + u128::from(b - b'0');
-                    taken += u32::from(mantissa != 0);
+                    significant += u32::from(mantissa != 0);
                     fraction += i64::from(point);
                 } else {
                     next = next.or(Some(b));
@@ -283,7 +283,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn numerics_read_back(v in -(10i128.pow(38) - 1)..10i128.pow(38), s in 0i8..=38) {
+        fn numerics_round_trip(v in -(10i128.pow(38) - 1)..10i128.pow(38), s in 0i8..=38) {
             let mut out = Vec::new();
             write_numeric(v, s, Some(s), &mut out);
             prop_assert_eq!(parse_numeric(&utf8(out), Some((38, s))).ok(), Some((v, s)));
@@ -293,7 +293,7 @@ mod tests {
         }
 
         #[test]
-        fn no_text_panics(text in ".{0,60}", digits in "[-+]?[0-9]{0,60}[.]?[0-9]{0,60}(e[-+]?[0-9]{1,12})?") {
+        fn parsing_never_panics(text in ".{0,60}", digits in "[-+]?[0-9]{0,60}[.]?[0-9]{0,60}(e[-+]?[0-9]{1,12})?") {
             for t in [&text, &digits] {
                 for limits in [None, Some((38, 38)), Some((38, 0)), Some((1, 1)), Some((3, -4))] {
                     let _ = parse_numeric(t, limits);

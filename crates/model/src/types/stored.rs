@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn types_are_read_as_they_were_written_before_they_had_digits() {
+    fn types_without_precision_keep_their_legacy_format() {
         for (stored, ty) in [
             ("\"Int8\"", SqlType::Int8),
             ("\"Time\"", SqlType::Time(None)),
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn declared_digits_are_stored() {
+    fn declared_precision_is_stored() {
         for (stored, ty) in [
             ("{\"Timestamp\":3}", SqlType::Timestamp(Some(3))),
             ("{\"Array\":{\"TimestampTz\":0}}", SqlType::Array(Box::new(SqlType::TimestampTz(Some(0))))),

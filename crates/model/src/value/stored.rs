@@ -42,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_stored_as_numbers_where_json_has_them() -> Result<(), serde_json::Error> {
+    fn finite_floats_are_stored_as_json_numbers() -> Result<(), serde_json::Error> {
         for (value, json) in [
             (Value::Float8(0.1), r#"{"Float8":0.1}"#),
             (Value::Float4(-2.5), r#"{"Float4":-2.5}"#),
@@ -60,7 +60,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_read_is_what_was_written(double: f64, single: f32) {
+        fn floats_round_trip_exactly(double: f64, single: f32) {
             for value in [Value::Float8(double), Value::Float4(single)] {
                 let (json, read) = stored(&value).expect("the value should round-trip");
                 prop_assert_eq!(read, value, "{}", json);

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 const FORMAT: u32 = 1;
 
 /// Maximum number of entries retained.
-const KEPT: usize = 1000;
+const MAX_ENTRIES: usize = 1000;
 
 /// A finished transaction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -52,7 +52,7 @@ pub(crate) struct History {
 }
 
 /// History changes to be written to the store.
-pub(super) struct Changes {
+pub(super) struct HistoryChanges {
     new: Vec<Entry>,
     stale: Vec<Vec<u8>>,
 }
@@ -72,7 +72,7 @@ impl History {
     }
 
     fn trim(&mut self) {
-        while self.entries.len() > KEPT
+        while self.entries.len() > MAX_ENTRIES
             && let Some(oldest) = self.entries.pop_front()
         {
             if self.stored > 0 {
@@ -88,21 +88,21 @@ impl History {
     }
 
     /// Returns the unwritten changes and marks them as stored.
-    pub(super) fn take_changes(&mut self) -> Changes {
+    pub(super) fn take_changes(&mut self) -> HistoryChanges {
         let new = self.entries.range(self.stored..).cloned().collect();
         self.stored = self.entries.len();
-        Changes { new, stale: std::mem::take(&mut self.stale) }
+        HistoryChanges { new, stale: std::mem::take(&mut self.stale) }
     }
 
     /// Marks `changes` as unwritten again after a failed write.
-    pub(super) fn give_back(&mut self, changes: Changes) {
+    pub(super) fn restore_changes(&mut self, changes: HistoryChanges) {
         // Writing an entry twice or deleting a missing one is harmless.
         self.stored = self.stored.saturating_sub(changes.new.len());
         self.stale.extend(changes.stale);
     }
 }
 
-impl Changes {
+impl HistoryChanges {
     pub(super) fn is_empty(&self) -> bool {
         self.new.is_empty() && self.stale.is_empty()
     }
@@ -129,22 +129,22 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_kept_leaves_the_store() {
+    fn evicted_entries_are_deleted_from_store() {
         let mut history = History::default();
         (0..10).for_each(|n| history.add(entry(n)));
         let first = history.take_changes();
         assert_eq!((first.new.len(), first.stale.len()), (10, 0));
         assert!(history.take_changes().is_empty());
         // Exceed the limit by five, which evicts five stored entries and no new ones.
-        (10..10 + KEPT as u64 - 5).for_each(|n| history.add(entry(n)));
+        (10..10 + MAX_ENTRIES as u64 - 5).for_each(|n| history.add(entry(n)));
         let second = history.take_changes();
-        assert_eq!((second.new.len(), second.stale.len()), (KEPT - 5, 5));
-        history.give_back(second);
+        assert_eq!((second.new.len(), second.stale.len()), (MAX_ENTRIES - 5, 5));
+        history.restore_changes(second);
         let again = history.take_changes();
-        assert_eq!((again.new.len(), again.stale.len()), (KEPT - 5, 5));
-        assert_eq!(history.newest().map(|e| e.ended).next(), Some(KEPT as i64 + 4));
-        (0..3 * KEPT as u64).for_each(|n| history.add(entry(n + 100_000)));
+        assert_eq!((again.new.len(), again.stale.len()), (MAX_ENTRIES - 5, 5));
+        assert_eq!(history.newest().map(|e| e.ended).next(), Some(MAX_ENTRIES as i64 + 4));
+        (0..3 * MAX_ENTRIES as u64).for_each(|n| history.add(entry(n + 100_000)));
         let third = history.take_changes();
-        assert_eq!((third.new.len(), third.stale.len()), (KEPT, KEPT));
+        assert_eq!((third.new.len(), third.stale.len()), (MAX_ENTRIES, MAX_ENTRIES));
     }
 }

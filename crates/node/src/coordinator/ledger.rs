@@ -16,8 +16,8 @@ use tokio::time::Instant;
 
 /// A point in time: the local event count, and a clock reading for checks on other nodes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Moment {
-    happened: u64,
+pub(crate) struct LedgerTime {
+    event_count: u64,
     pub(crate) at: Instant,
 }
 
@@ -29,17 +29,17 @@ struct Window {
 
 /// The windows of all commits.
 #[derive(Default)]
-pub(super) struct Ledger {
-    happened: u64,
+pub(super) struct CommitLedger {
+    event_count: u64,
     windows: HashMap<TransactionId, Window>,
     /// The last time that a window was open for each pair of participants (smaller ID first). Bounded by the number of
     /// pairs.
-    last: HashMap<(ParticipantId, ParticipantId), Moment>,
+    last: HashMap<(ParticipantId, ParticipantId), LedgerTime>,
 }
 
-impl Ledger {
-    pub(super) fn now(&self) -> Moment {
-        Moment { happened: self.happened, at: Instant::now() }
+impl CommitLedger {
+    pub(super) fn now(&self) -> LedgerTime {
+        LedgerTime { event_count: self.event_count, at: Instant::now() }
     }
 
     pub(super) fn enter(&mut self, id: TransactionId, participants: &[ParticipantId]) {
@@ -51,7 +51,7 @@ impl Ledger {
         let Some(window) = self.windows.get_mut(&id) else { return };
         window.admitted = true;
         let participants = window.participants.clone();
-        self.stamp(&participants);
+        self.record_window(&participants);
     }
 
     pub(super) fn applied(&mut self, id: TransactionId, participant: ParticipantId) {
@@ -60,7 +60,7 @@ impl Ledger {
         if window.unapplied.is_empty()
             && let Some(window) = self.windows.remove(&id)
         {
-            self.stamp(&window.participants);
+            self.record_window(&window.participants);
         }
     }
 
@@ -69,22 +69,27 @@ impl Ledger {
             && window.admitted
         {
             // The commit never became visible, but recording it costs readers at most one retry.
-            self.stamp(&window.participants);
+            self.record_window(&window.participants);
         }
     }
 
     /// Returns true if the snapshots of `new` are consistent with each other and with those of `all`. All snapshots
     /// must have been taken after `since`.
-    pub(super) fn fits(&self, all: &[ParticipantId], new: &[ParticipantId], since: Moment) -> bool {
-        new.iter().all(|new| self.closed_before(all, *new, |last| last.happened <= since.happened))
+    pub(super) fn is_consistent(&self, all: &[ParticipantId], new: &[ParticipantId], since: LedgerTime) -> bool {
+        new.iter().all(|new| self.closed_before(all, *new, |last| last.event_count <= since.event_count))
     }
 
     /// Like [`CommitLedger::is_consistent`], for snapshots that are at most `max_age` old.
-    pub(super) fn fits_of_late(&self, all: &[ParticipantId], new: &[ParticipantId], of_late: Duration) -> bool {
-        new.iter().all(|new| self.closed_before(all, *new, |last| last.at.elapsed() > of_late))
+    pub(super) fn is_consistent_within(&self, all: &[ParticipantId], new: &[ParticipantId], max_age: Duration) -> bool {
+        new.iter().all(|new| self.closed_before(all, *new, |last| last.at.elapsed() > max_age))
     }
 
-    fn closed_before(&self, others: &[ParticipantId], new: ParticipantId, before: impl Fn(&Moment) -> bool) -> bool {
+    fn closed_before(
+        &self,
+        others: &[ParticipantId],
+        new: ParticipantId,
+        before: impl Fn(&LedgerTime) -> bool,
+    ) -> bool {
         let open = |other: ParticipantId| {
             self.windows
                 .values()
@@ -94,8 +99,8 @@ impl Ledger {
         others.iter().copied().filter(|other| *other != new).all(|other| !open(other) && closed(other))
     }
 
-    fn stamp(&mut self, participants: &[ParticipantId]) {
-        self.happened += 1;
+    fn record_window(&mut self, participants: &[ParticipantId]) {
+        self.event_count += 1;
         let now = self.now();
         for (at, a) in participants.iter().enumerate() {
             for b in &participants[at + 1..] {
@@ -125,37 +130,38 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_fit_when_no_window_was_open_between_them() {
-        let mut ledger = Ledger::default();
+    fn snapshots_are_consistent_if_no_window_was_open() {
+        let mut ledger = CommitLedger::default();
         let before = ledger.now();
-        assert!(ledger.fits(&[A], &[B], before));
+        assert!(ledger.is_consistent(&[A], &[B], before));
         ledger.enter(id(1), &[B, A]);
-        assert!(ledger.fits(&[A], &[B], before), "a commit is invisible before admission");
+        assert!(ledger.is_consistent(&[A], &[B], before), "a commit is invisible before admission");
         ledger.admit(id(1));
         let during = ledger.now();
-        assert!(!ledger.fits(&[A], &[B], before));
-        assert!(!ledger.fits(&[A], &[B], during));
+        assert!(!ledger.is_consistent(&[A], &[B], before));
+        assert!(!ledger.is_consistent(&[A], &[B], during));
         assert!(
-            ledger.fits(&[A], &[C], before) && ledger.fits(&[C], &[B], before),
+            ledger.is_consistent(&[A], &[C], before) && ledger.is_consistent(&[C], &[B], before),
             "a commit that covers only one of the two participants does not conflict"
         );
         ledger.applied(id(1), A);
-        assert!(!ledger.fits(&[A], &[B], during));
+        assert!(!ledger.is_consistent(&[A], &[B], during));
         ledger.applied(id(1), B);
-        assert!(!ledger.fits(&[C, A], &[B], during), "the window was open after the first snapshot");
-        assert!(ledger.fits(&[C, A], &[B], ledger.now()));
+        assert!(!ledger.is_consistent(&[C, A], &[B], during), "the window was open after the first snapshot");
+        assert!(ledger.is_consistent(&[C, A], &[B], ledger.now()));
         assert!(
-            !ledger.fits_of_late(&[A], &[B], Duration::from_secs(60)) && ledger.fits_of_late(&[A], &[C], Duration::MAX)
+            !ledger.is_consistent_within(&[A], &[B], Duration::from_secs(60))
+                && ledger.is_consistent_within(&[A], &[C], Duration::MAX)
         );
         assert!(ledger.windows.is_empty());
     }
 
     #[test]
-    fn what_was_withdrawn_is_no_window() {
-        let mut ledger = Ledger::default();
+    fn commit_withdrawn_before_admission_opens_no_window() {
+        let mut ledger = CommitLedger::default();
         let before = ledger.now();
         ledger.enter(id(1), &[A, B]);
         ledger.withdraw(id(1));
-        assert!(ledger.fits(&[A], &[B], before));
+        assert!(ledger.is_consistent(&[A], &[B], before));
     }
 }

@@ -15,13 +15,13 @@ use std::time::Duration;
 const FORMAT: u32 = 1;
 
 /// Interval between deletions of obsolete records.
-const PERIOD: Duration = Duration::from_millis(200);
+const CLEANUP_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Maximum number of deletions per write.
-const AT_ONCE: usize = 1024;
+const DELETE_BATCH_SIZE: usize = 1024;
 
 /// Maximum number of queued deletions. Records beyond this limit are found again at the next startup.
-const MOST: usize = 64 * AT_ONCE;
+const MAX_QUEUED_DELETES: usize = 64 * DELETE_BATCH_SIZE;
 
 /// Reads all decision records.
 pub(crate) fn read(branch: &dyn Branch) -> Result<Vec<Decision>> {
@@ -31,92 +31,92 @@ pub(crate) fn read(branch: &dyn Branch) -> Result<Vec<Decision>> {
 /// Writes a decision record to `branch`. Committing that branch decides the transaction.
 pub(super) fn write(branch: &dyn Branch, decision: &Decision) -> Result<()> {
     persist::require_durable(branch)?;
-    persist::write(branch, &persist::decision(&decision.transaction), FORMAT, decision)
+    persist::write(branch, &persist::decision_key(&decision.transaction), FORMAT, decision)
 }
 
 /// Deletes obsolete decision records and stores the transaction history in the background.
-pub(super) struct Forgotten(Arc<Waiting>);
+pub(super) struct LogCleaner(Arc<CleanupQueue>);
 
-struct Waiting {
+struct CleanupQueue {
     decisions: Mutex<Vec<Decision>>,
     history: Mutex<History>,
 }
 
-impl Forgotten {
-    pub(super) fn begin(home: Arc<dyn Site>, history: History) -> Self {
-        let waiting = Arc::new(Waiting { decisions: Mutex::default(), history: Mutex::new(history) });
-        tokio::spawn(run(Arc::downgrade(&waiting), home));
-        Forgotten(waiting)
+impl LogCleaner {
+    pub(super) fn start(home: Arc<dyn Site>, history: History) -> Self {
+        let queue = Arc::new(CleanupQueue { decisions: Mutex::default(), history: Mutex::new(history) });
+        tokio::spawn(run(Arc::downgrade(&queue), home));
+        LogCleaner(queue)
     }
 
     /// Adds a finished transaction to the history.
-    pub(super) fn note(&self, entry: Entry) {
+    pub(super) fn add_to_history(&self, entry: Entry) {
         self.0.history.lock().add(entry);
     }
 
     /// Returns the finished transactions, newest first.
-    pub(super) fn ended(&self) -> Vec<Entry> {
+    pub(super) fn history(&self) -> Vec<Entry> {
         self.0.history.lock().newest().cloned().collect()
     }
 
     /// Queues a record for deletion. Its history entry must already have been added.
-    pub(super) fn add(&self, decision: Decision) {
+    pub(super) fn queue_delete(&self, decision: Decision) {
         let mut decisions = self.0.decisions.lock();
-        if decisions.len() < MOST {
+        if decisions.len() < MAX_QUEUED_DELETES {
             decisions.push(decision);
         }
     }
 
     /// Writes all queued deletions and history changes now.
     pub(super) async fn flush(&self, home: &Arc<dyn Site>) -> Result<()> {
-        while delete(&self.0, home).await? {}
+        while delete_batch(&self.0, home).await? {}
         Ok(())
     }
 }
 
-async fn run(waiting: Weak<Waiting>, home: Arc<dyn Site>) {
-    let mut works = true;
+async fn run(queue: Weak<CleanupQueue>, home: Arc<dyn Site>) {
+    let mut healthy = true;
     loop {
-        tokio::time::sleep(PERIOD).await;
-        let Some(waiting) = waiting.upgrade() else { return };
-        match delete(&waiting, &home).await {
-            Ok(_) => works = true,
+        tokio::time::sleep(CLEANUP_INTERVAL).await;
+        let Some(queue) = queue.upgrade() else { return };
+        match delete_batch(&queue, &home).await {
+            Ok(_) => healthy = true,
             // The next coordinator finds the remaining records.
             Err(error) if error.kind() == ErrorKind::CoordinatorChanged => return,
             Err(error) => {
-                if works {
+                if healthy {
                     tracing::warn!(%error, "could not delete decision records of finished transactions; retrying");
                 }
-                works = false;
+                healthy = false;
             }
         }
     }
 }
 
 /// Writes one batch of deletions, together with the history changes. Returns false if there was nothing to write.
-async fn delete(waiting: &Waiting, home: &Arc<dyn Site>) -> Result<bool> {
-    let some: Vec<Decision> = {
-        let mut decisions = waiting.decisions.lock();
-        let from = decisions.len().saturating_sub(AT_ONCE);
+async fn delete_batch(queue: &CleanupQueue, home: &Arc<dyn Site>) -> Result<bool> {
+    let batch: Vec<Decision> = {
+        let mut decisions = queue.decisions.lock();
+        let from = decisions.len().saturating_sub(DELETE_BATCH_SIZE);
         decisions.split_off(from)
     };
     // Take the history changes after the decisions, so that they include the entries for those decisions.
-    let history = waiting.history.lock().take_changes();
-    if some.is_empty() && history.is_empty() {
+    let history = queue.history.lock().take_changes();
+    if batch.is_empty() && history.is_empty() {
         return Ok(false);
     }
     let outcome = async {
         let branch = home.begin(BranchOptions { synchronous_commit: false, ..BranchOptions::default() }).await?;
         history.write(&*branch)?;
-        for decision in &some {
-            persist::remove(&*branch, &persist::decision(&decision.transaction))?;
+        for decision in &batch {
+            persist::remove(&*branch, &persist::decision_key(&decision.transaction))?;
         }
         branch.commit().await
     };
     let outcome = outcome.await;
     if outcome.is_err() {
-        waiting.history.lock().give_back(history);
-        waiting.decisions.lock().extend(some);
+        queue.history.lock().restore_changes(history);
+        queue.decisions.lock().extend(batch);
     }
     outcome.map(|_| true)
 }

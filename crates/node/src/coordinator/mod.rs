@@ -26,20 +26,20 @@ mod reads;
 mod recover;
 mod running;
 
-pub(crate) use drive::{Ending, Part, commit};
+pub(crate) use drive::{CommitBranch, OutcomeHook, commit};
 pub(crate) use history::History;
-pub(crate) use ledger::Moment;
+pub(crate) use ledger::LedgerTime;
 pub(crate) use log::read as decisions;
-pub(crate) use reads::torn;
+pub(crate) use reads::torn_read_error;
 
 use crate::sites::Sites;
 use crate::term::Term;
 use atoll_model::{ClusterId, ParticipantId, Result};
 use atoll_ports::site::{BranchOptions, ReadConsistency, Site};
 use atoll_protocol::recovery::{self, Recovery};
-use atoll_protocol::{Backoff, Decision, Incarnation, Names, Time, TransactionId, snapshot};
+use atoll_protocol::{Backoff, Decision, Incarnation, ParticipantNames, Time, TransactionId, snapshot};
 use parking_lot::Mutex;
-use running::Running;
+use running::RunningCommit;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -63,14 +63,14 @@ impl Default for TransactionOptions {
         TransactionOptions {
             timeout: Duration::from_secs(30),
             // A recovered site is used again within seconds, so its pending commits should be applied as quickly.
-            retry: Backoff { most: Duration::from_secs(2), ..Backoff::default() },
+            retry: Backoff { max_delay: Duration::from_secs(2), ..Backoff::default() },
             sweep: Duration::from_secs(60),
         }
     }
 }
 
 /// State from earlier incarnations with which a coordinator starts.
-pub(crate) struct Past {
+pub(crate) struct RecoveredState {
     pub(crate) cluster: ClusterId,
     /// The current incarnation. Its number is already durable.
     pub(crate) me: Incarnation,
@@ -80,63 +80,64 @@ pub(crate) struct Past {
     /// Outcomes of the transactions of earlier incarnations.
     pub(crate) history: History,
     /// True if the coordinator has access to all decisions and may therefore resolve in-doubt transactions.
-    pub(crate) settles: bool,
+    pub(crate) resolves_in_doubt: bool,
 }
 
 /// The node's transaction coordinator.
 pub(crate) struct Coordinator {
     options: TransactionOptions,
-    names: Names,
+    names: ParticipantNames,
     cluster: ClusterId,
     me: Incarnation,
-    settles: bool,
+    resolves_in_doubt: bool,
     began: Instant,
     sites: Arc<Sites>,
     home: Arc<dyn Site>,
     /// The current term, if other nodes also run transactions.
     term: Option<Arc<Term>>,
     sequence: AtomicU64,
-    active: Mutex<BTreeMap<TransactionId, Running>>,
-    reads: Mutex<reads::Reads>,
+    active: Mutex<BTreeMap<TransactionId, RunningCommit>>,
+    reads: Mutex<reads::SnapshotDriver>,
     recovery: Mutex<Recovery>,
     /// Notified when the recovery task's next wake-up time may have changed.
     wake: Arc<Notify>,
     /// True if the home participant is the only one, so that no coordination is needed.
-    alone: AtomicBool,
+    single_participant: AtomicBool,
     /// Time until which reads are likely to overlap commits, in microseconds since the coordinator started.
-    busy_until: AtomicU64,
+    contended_until: AtomicU64,
     /// True if the most recent request for a commit timestamp succeeded.
     has_timestamps: AtomicBool,
     /// Set when another node has become the cluster coordinator.
     abandoned: watch::Sender<bool>,
-    forgotten: log::Forgotten,
+    log_cleaner: log::LogCleaner,
 }
 
 impl Coordinator {
     /// Creates the coordinator and starts recovery. Requires a Tokio runtime.
-    pub(crate) fn begin(
+    pub(crate) fn start(
         options: TransactionOptions,
-        past: Past,
+        recovered: RecoveredState,
         sites: Arc<Sites>,
         home: Arc<dyn Site>,
         term: Option<Arc<Term>>,
     ) -> Arc<Coordinator> {
-        let me = past.me;
+        let me = recovered.me;
         let began = Instant::now();
         let others = others(&sites, &*home);
         let settings = recovery::Options {
             timeout: options.timeout,
-            sweep: options.sweep,
+            sweep_interval: options.sweep,
             retry: options.retry,
-            since: if term.as_ref().is_none_or(|term| term.leads()) { me.run } else { 0 },
-            ..recovery::Options::new(past.cluster, me)
+            first_live_incarnation: if term.as_ref().is_none_or(|term| term.is_coordinator()) { me.run } else { 0 },
+            ..recovery::Options::new(recovered.cluster, me)
         };
         // A site that is no longer in the catalog holds no replicas, so decisions need not be applied there.
-        let gone: BTreeSet<ParticipantId> = past.decisions.iter().flat_map(|d| d.prepared.iter().copied()).collect();
-        let gone = gone.into_iter().filter(|p| !others.contains(p));
+        let dropped: BTreeSet<ParticipantId> =
+            recovered.decisions.iter().flat_map(|d| d.prepared.iter().copied()).collect();
+        let dropped = dropped.into_iter().filter(|p| !others.contains(p));
         let now = Time::default();
-        let (mut recovery, mut effects) = Recovery::begin(now, settings, others.iter().copied(), past.decisions);
-        for p in gone {
+        let (mut recovery, mut effects) = Recovery::begin(now, settings, others.iter().copied(), recovered.decisions);
+        for p in dropped {
             tracing::warn!(participant = %p, "the decision log refers to a participant that is no longer a site");
             effects.extend(recovery.step(now, recovery::Input::Remove(p)));
         }
@@ -146,25 +147,25 @@ impl Coordinator {
         let coordinator = Arc::new(Coordinator {
             options,
             names,
-            cluster: past.cluster,
+            cluster: recovered.cluster,
             me,
-            settles: past.settles,
+            resolves_in_doubt: recovered.resolves_in_doubt,
             began,
-            forgotten: log::Forgotten::begin(home.clone(), past.history),
+            log_cleaner: log::LogCleaner::start(home.clone(), recovered.history),
             sequence: AtomicU64::new(1),
             active: Mutex::default(),
-            reads: Mutex::new(reads::Reads::new(waits, others.iter().copied())),
+            reads: Mutex::new(reads::SnapshotDriver::new(waits, others.iter().copied())),
             recovery: Mutex::new(recovery),
             wake: Arc::default(),
-            alone: AtomicBool::new(others.is_empty()),
-            busy_until: AtomicU64::new(0),
+            single_participant: AtomicBool::new(others.is_empty()),
+            contended_until: AtomicU64::new(0),
             has_timestamps: AtomicBool::new(true),
             abandoned: watch::Sender::new(false),
             sites,
             home,
             term,
         });
-        coordinator.clone().recover_by(effects);
+        coordinator.clone().apply_recovery_effects(effects);
         tokio::spawn(recover::run(Arc::downgrade(&coordinator), coordinator.wake.clone()));
         coordinator
     }
@@ -179,13 +180,13 @@ impl Coordinator {
     }
 
     /// Returns true if there is only one participant, so that no transaction is distributed.
-    pub(crate) fn is_alone(&self) -> bool {
-        self.alone.load(Ordering::Relaxed)
+    pub(crate) fn has_single_participant(&self) -> bool {
+        self.single_participant.load(Ordering::Relaxed)
     }
 
     /// Returns true if a transaction's reads must be mutually consistent and include all acknowledged commits.
-    pub(crate) fn guards_reads(&self, options: &BranchOptions) -> bool {
-        !self.is_alone() && options.read_consistency != ReadConsistency::Site
+    pub(crate) fn needs_consistent_reads(&self, options: &BranchOptions) -> bool {
+        !self.has_single_participant() && options.read_consistency != ReadConsistency::Site
     }
 
     /// Returns true if `participant` is the home participant, which stores the decision log.
@@ -199,7 +200,7 @@ impl Coordinator {
         if others.is_empty() {
             return;
         }
-        self.alone.store(false, Ordering::Relaxed);
+        self.single_participant.store(false, Ordering::Relaxed);
         for p in others {
             // Adding a known participant has no effect. Recovery covers a dropped site until this incarnation ends.
             self.recover(recovery::Input::Add(p));
@@ -208,22 +209,22 @@ impl Coordinator {
 
     /// Recovers the transactions of another node's failed incarnation. That incarnation must be unable to record
     /// further decisions, and `log` must contain all decisions.
-    pub(crate) fn takes_over(self: &Arc<Self>, who: Incarnation, log: Vec<Decision>) {
-        let its = |decision: &Decision| {
+    pub(crate) fn take_over(self: &Arc<Self>, failed: Incarnation, log: Vec<Decision>) {
+        let is_from_failed = |decision: &Decision| {
             let by = decision.transaction.coordinator;
-            by.node == who.node && by.run <= who.run
+            by.node == failed.node && by.run <= failed.run
         };
-        let log = log.into_iter().filter(its).collect();
-        self.recover(recovery::Input::Died { node: who.node, through: who.run, log });
+        let log = log.into_iter().filter(is_from_failed).collect();
+        self.recover(recovery::Input::Died { node: failed.node, through: failed.run, log });
     }
 
     /// Returns true if no reachable participant has unresolved branches of failed coordinators.
-    pub(crate) fn is_settled(&self) -> bool {
+    pub(crate) fn is_recovery_complete(&self) -> bool {
         let is_up = |p: &ParticipantId| self.site(*p).is_some_and(|site| !site.is_down());
-        let reached: Vec<ParticipantId> =
+        let reachable: Vec<ParticipantId> =
             self.sites.participants().into_iter().filter(|p| !self.is_home(*p)).filter(is_up).collect();
         let recovery = self.recovery.lock();
-        reached.into_iter().all(|p| recovery.is_settled(p))
+        reachable.into_iter().all(|p| recovery.is_resolved(p))
     }
 
     /// Stops recovery and all commits in progress.
@@ -231,27 +232,27 @@ impl Coordinator {
         self.abandoned.send_replace(true);
     }
 
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         *self.abandoned.borrow()
     }
 
     /// Resolves when the term has ended on all nodes and a new term has started.
-    async fn is_outlived(&self) {
+    async fn wait_until_superseded(&self) {
         match &self.term {
-            Some(term) => term.links().outlived().await,
+            Some(term) => term.links().wait_until_superseded().await,
             None => std::future::pending().await,
         }
     }
 
     /// Resolves when another node has become the cluster coordinator.
-    async fn is_abandoned(&self) {
+    async fn wait_until_abandoned(&self) {
         // This cannot fail, because `self` owns the sender.
         let _ = self.abandoned.subscribe().wait_for(|abandoned| *abandoned).await;
     }
 
     /// Flushes pending changes to the decision log and the history.
     pub(crate) async fn close(&self) -> Result<()> {
-        self.forgotten.flush(&self.home).await
+        self.log_cleaner.flush(&self.home).await
     }
 
     fn now(&self) -> Time {
@@ -259,7 +260,7 @@ impl Coordinator {
     }
 
     /// Sleeps until the given state machine time, or forever if it is `None`.
-    async fn until(&self, time: Option<Time>) {
+    async fn sleep_until(&self, time: Option<Time>) {
         match time {
             Some(time) => tokio::time::sleep_until(self.began + Duration::from_millis(time.0)).await,
             None => std::future::pending().await,
@@ -280,8 +281,8 @@ impl Drop for Coordinator {
 }
 
 /// Returns the participant names used in messages to clients.
-fn names(sites: Arc<Sites>, home: ParticipantId) -> Names {
-    Names::new(move |participant| match sites.describe(participant) {
+fn names(sites: Arc<Sites>, home: ParticipantId) -> ParticipantNames {
+    ParticipantNames::new(move |participant| match sites.describe(participant) {
         Some(_) if participant == home => "the embedded sites".to_owned(),
         None if participant == home => "the catalog".to_owned(),
         Some(name) => name,

@@ -9,10 +9,10 @@
 //! Invariant: a reader is always unregistered when it ends, for whatever reason, so it cannot block a commit.
 
 use super::Coordinator;
-use super::ledger::{Ledger, Moment};
-use crate::term::{Asker, Elsewhere, Question, Turn};
+use super::ledger::{CommitLedger, LedgerTime};
+use crate::term::{NodeRequest, ReadInstruction, RemoteReader, RemoteWatch};
 use atoll_model::{Error, ErrorKind, ParticipantId, Result};
-use atoll_protocol::snapshot::{Effect, Input, Options, ReaderId, Snapshots};
+use atoll_protocol::snapshot::{Effect, Input, Options, ReaderId, SnapshotCoordinator};
 use atoll_protocol::{Incarnation, TransactionId, recovery};
 use futures::future::{join_all, select_all, try_join_all};
 use std::collections::HashMap;
@@ -25,25 +25,25 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::time::Instant;
 
 /// The snapshot state machine, and the channels of the commits and readers that wait on it.
-pub(super) struct Reads {
-    snapshots: Snapshots,
-    ledger: Ledger,
+pub(super) struct SnapshotDriver {
+    snapshots: SnapshotCoordinator,
+    ledger: CommitLedger,
     commits: HashMap<TransactionId, UnboundedSender<()>>,
-    readers: HashMap<ReaderId, UnboundedSender<Turn>>,
+    readers: HashMap<ReaderId, UnboundedSender<ReadInstruction>>,
     next: u64,
 }
 
 /// Time for which optimistic snapshots are disabled after a conflict, in microseconds.
-const BUSY: u64 = 100_000;
+const CONTENTION_BACKOFF_MICROS: u64 = 100_000;
 
 /// Delay before retrying after a node failed to respond.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-impl Reads {
+impl SnapshotDriver {
     pub(super) fn new(options: Options, unsettled: impl IntoIterator<Item = ParticipantId>) -> Self {
-        Reads {
-            snapshots: Snapshots::new(options, unsettled),
-            ledger: Ledger::default(),
+        SnapshotDriver {
+            snapshots: SnapshotCoordinator::new(options, unsettled),
+            ledger: CommitLedger::default(),
             commits: HashMap::new(),
             readers: HashMap::new(),
             next: 0,
@@ -68,30 +68,35 @@ impl Reads {
                         let _ = commit.send(());
                     }
                 }
-                Effect::Open { reader, .. } => self.tell(reader, Turn::Open),
-                Effect::Use(reader) => self.tell(reader, Turn::Use),
-                Effect::Fail(reader, error) => self.tell(reader, Turn::Fail(error)),
+                Effect::Open { reader, .. } => self.notify_reader(reader, ReadInstruction::Open),
+                Effect::Use(reader) => self.notify_reader(reader, ReadInstruction::Use),
+                Effect::Fail(reader, error) => self.notify_reader(reader, ReadInstruction::Fail(error)),
             }
         }
     }
 
-    fn tell(&self, reader: ReaderId, turn: Turn) {
+    fn notify_reader(&self, reader: ReaderId, instruction: ReadInstruction) {
         // The reader may already have left.
         if let Some(reader) = self.readers.get(&reader) {
-            let _ = reader.send(turn);
+            let _ = reader.send(instruction);
         }
     }
 }
 
 impl Coordinator {
     /// Feeds an input to the snapshot state machine.
-    pub(super) fn read(&self, input: Input) {
+    pub(super) fn step_snapshots(&self, input: Input) {
         let mut reads = self.reads.lock();
         reads.step(self.now(), input);
     }
 
     /// Requests admission to the second phase of a commit. `admitted` receives one message when it is granted.
-    pub(super) fn enter(&self, id: TransactionId, participants: Vec<ParticipantId>, admitted: UnboundedSender<()>) {
+    pub(super) fn request_admission(
+        &self,
+        id: TransactionId,
+        participants: Vec<ParticipantId>,
+        admitted: UnboundedSender<()>,
+    ) {
         let mut reads = self.reads.lock();
         reads.commits.insert(id, admitted);
         reads.step(self.now(), Input::Enter(id, participants));
@@ -107,76 +112,78 @@ impl Coordinator {
     ///
     /// # Errors
     /// `SiteUnavailable`, immediately if the site is down.
-    pub(crate) async fn clear(self: &Arc<Self>, participant: ParticipantId) -> Result<()> {
-        let doubt = self.term.as_ref().map_or(0, |term| term.last_doubt(participant));
-        if self.is_alone() || self.is_clear(participant) {
+    pub(crate) async fn wait_for_acknowledged_commits(self: &Arc<Self>, participant: ParticipantId) -> Result<()> {
+        let doubt = self.term.as_ref().map_or(0, |term| term.unapplied_version(participant));
+        if self.has_single_participant() || self.has_applied_acknowledged_commits(participant) {
             return Ok(());
         }
         if let Some(site) = self.site(participant) {
             site.in_doubt().await?;
         }
-        self.open(vec![participant], |_| async { Ok(()) }).await?;
+        self.open_snapshots(vec![participant], |_| async { Ok(()) }).await?;
         if let Some(term) = &self.term {
-            term.cleared(participant, doubt);
+            term.mark_applied(participant, doubt);
         }
         Ok(())
     }
 
-    fn is_clear(&self, participant: ParticipantId) -> bool {
-        self.term.as_ref().is_none_or(|term| term.last_doubt(participant) == 0)
+    fn has_applied_acknowledged_commits(&self, participant: ParticipantId) -> bool {
+        self.term.as_ref().is_none_or(|term| term.unapplied_version(participant) == 0)
             && self.reads.lock().snapshots.is_clear(participant)
     }
 
     /// Records the failure of another coordinator, which may have left partially applied commits at any participant.
     /// The caller must call [`Coordinator::take_over`] afterwards.
-    pub(crate) fn loses(self: &Arc<Self>, who: Incarnation) {
+    pub(crate) fn mark_coordinator_lost(self: &Arc<Self>, peer: Incarnation) {
         // Notify recovery first, so that the result of an earlier scan cannot mark a participant as resolved again.
-        self.recover(recovery::Input::Lost(who));
+        self.recover(recovery::Input::Lost(peer));
         for participant in self.sites.participants().into_iter().filter(|p| !self.is_home(*p)) {
-            self.read(Input::Unsettled(participant));
+            self.step_snapshots(Input::Unresolved(participant));
         }
     }
 
     /// Returns the current time, for use with [`Coordinator::is_consistent`].
-    pub(crate) fn moment(&self) -> Moment {
+    pub(crate) fn ledger_time(&self) -> LedgerTime {
         self.reads.lock().ledger.now()
     }
 
     /// Returns true if the snapshot just taken of `new` is consistent with the snapshots of `others`, which were taken
     /// after `since`.
-    pub(crate) async fn fits(&self, others: &[ParticipantId], new: ParticipantId, since: Moment) -> bool {
-        let question = |of_late| Question::Fits { others: others.to_vec(), new, of_late };
-        self.reads.lock().ledger.fits(others, &[new], since) && self.fits_elsewhere(since, question).await
+    pub(crate) async fn is_consistent(&self, others: &[ParticipantId], new: ParticipantId, since: LedgerTime) -> bool {
+        let request = |max_age| NodeRequest::CheckConsistency { others: others.to_vec(), new, max_age };
+        self.reads.lock().ledger.is_consistent(others, &[new], since)
+            && self.is_consistent_on_peers(since, request).await
     }
 
     /// Returns true if the snapshots of `participants`, all taken after `since`, are mutually consistent.
-    async fn fit_together(&self, participants: &[ParticipantId], since: Moment) -> bool {
-        let question = |of_late| Question::FitTogether { participants: participants.to_vec(), of_late };
-        self.reads.lock().ledger.fits(participants, participants, since) && self.fits_elsewhere(since, question).await
+    async fn are_mutually_consistent(&self, participants: &[ParticipantId], since: LedgerTime) -> bool {
+        let request = |max_age| NodeRequest::CheckMutualConsistency { participants: participants.to_vec(), max_age };
+        self.reads.lock().ledger.is_consistent(participants, participants, since)
+            && self.is_consistent_on_peers(since, request).await
     }
 
-    async fn fits_elsewhere(&self, since: Moment, question: impl Fn(Duration) -> Question) -> bool {
+    async fn is_consistent_on_peers(&self, since: LedgerTime, request: impl Fn(Duration) -> NodeRequest) -> bool {
         let Some(term) = &self.term else { return true };
-        let asked = term.others().into_iter().map(async |who| {
+        let checks = term.other_members().into_iter().map(async |peer| {
             // The other node measures the age from when it handles the request, so add a margin for the delay.
-            let mut spare = Duration::from_millis(5);
+            let mut margin = Duration::from_millis(5);
             loop {
                 let sent_at = Instant::now();
-                let of_late = since.at.elapsed() + spare;
-                match term.ask::<bool>(who.node, &question(of_late)).await {
-                    Ok(true) if since.at.elapsed() > of_late => spare = 2 * sent_at.elapsed(),
-                    Ok(fits) => return fits,
+                let max_age = since.at.elapsed() + margin;
+                match term.call::<bool>(peer.node, &request(max_age)).await {
+                    Ok(true) if since.at.elapsed() > max_age => margin = 2 * sent_at.elapsed(),
+                    Ok(consistent) => return consistent,
                     Err(_) => return false,
                 }
             }
         });
         // Commits that recovery applied for a failed node are not in any ledger.
-        join_all(asked).await.into_iter().all(|fits| fits) && !term.has_lost_since(since.at)
+        join_all(checks).await.into_iter().all(|consistent| consistent) && !term.has_lost_since(since.at)
     }
 
     /// Like [`Coordinator::is_consistent`], but checks only this node's commits, on behalf of another node.
-    pub(crate) fn fits_of_late(&self, all: &[ParticipantId], new: &[ParticipantId], of_late: Duration) -> bool {
-        self.reads.lock().ledger.fits_of_late(all, new, of_late)
+    pub(crate) fn is_consistent_within(&self, all: &[ParticipantId], new: &[ParticipantId], max_age: Duration) -> bool {
+        self.reads.lock().ledger.is_consistent_within(all, new, max_age)
     }
 
     /// Takes snapshots of several participants optimistically, and returns true if they turn out to be consistent.
@@ -186,27 +193,27 @@ impl Coordinator {
     ///
     /// # Errors
     /// Any error from `take`.
-    pub(crate) async fn opens_at_once(
+    pub(crate) async fn try_open_snapshots(
         &self,
         participants: &[ParticipantId],
         take: impl Future<Output = Result<()>>,
     ) -> Result<bool> {
         let now = || u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
-        if now() < self.busy_until.load(Ordering::Relaxed) {
+        if now() < self.contended_until.load(Ordering::Relaxed) {
             return Ok(false);
         }
-        let since = self.moment();
+        let since = self.ledger_time();
         // Commits applied by recovery are not in any ledger. So require that recovery has no work left now. A node
         // failure after this point is detected by the consistency check.
-        if !participants.iter().all(|p| self.is_clear(*p)) {
+        if !participants.iter().all(|p| self.has_applied_acknowledged_commits(*p)) {
             return Ok(false);
         }
         take.await?;
-        let fits = self.fit_together(participants, since).await;
-        if !fits {
-            self.busy_until.store(now().saturating_add(BUSY), Ordering::Relaxed);
+        let consistent = self.are_mutually_consistent(participants, since).await;
+        if !consistent {
+            self.contended_until.store(now().saturating_add(CONTENTION_BACKOFF_MICROS), Ordering::Relaxed);
         }
-        Ok(fits)
+        Ok(consistent)
     }
 
     /// Takes snapshots of several participants, retrying until no commit was partially applied in the meantime. `take`
@@ -214,7 +221,7 @@ impl Coordinator {
     ///
     /// # Errors
     /// Any error from `take`, or `SiteUnavailable` if waiting for a commit or a node fails.
-    pub(crate) async fn open<F>(
+    pub(crate) async fn open_snapshots<F>(
         self: &Arc<Self>,
         participants: Vec<ParticipantId>,
         take: impl Fn(u32) -> F,
@@ -222,18 +229,18 @@ impl Coordinator {
     where
         F: Future<Output = Result<()>>,
     {
-        let until = Instant::now() + self.options.timeout;
+        let deadline = Instant::now() + self.options.timeout;
         let mut attempt = 0;
         loop {
-            let view = self.term.as_ref().map(|term| term.others()).unwrap_or_default();
+            let view = self.term.as_ref().map(|term| term.other_members()).unwrap_or_default();
             match self.open_once(&participants, &mut attempt, &take).await {
                 // Retry if the membership changed, because a node that joined in the meantime was not consulted.
-                Ok(()) if self.term.as_ref().is_none_or(|term| term.others() == view) => return Ok(()),
+                Ok(()) if self.term.as_ref().is_none_or(|term| term.other_members() == view) => return Ok(()),
                 Ok(()) => {}
-                Err(Trouble::Told(error)) => return Err(error),
+                Err(SnapshotError::Fatal(error)) => return Err(error),
                 // The node will soon either respond again or be removed from the term.
-                Err(Trouble::Lost(error)) if Instant::now() > until => return Err(error),
-                Err(Trouble::Lost(_)) => tokio::time::sleep(PAUSE).await,
+                Err(SnapshotError::NoResponse(error)) if Instant::now() > deadline => return Err(error),
+                Err(SnapshotError::NoResponse(_)) => tokio::time::sleep(RETRY_DELAY).await,
             }
             if let Some(term) = &self.term {
                 term.check()?;
@@ -246,36 +253,36 @@ impl Coordinator {
         participants: &[ParticipantId],
         attempt: &mut u32,
         take: impl Fn(u32) -> F,
-    ) -> Result<(), Trouble>
+    ) -> Result<(), SnapshotError>
     where
         F: Future<Output = Result<()>>,
     {
-        let others = self.term.as_ref().map(|term| term.others()).unwrap_or_default();
+        let others = self.term.as_ref().map(|term| term.other_members()).unwrap_or_default();
         let all = std::iter::once(None).chain(others.into_iter().map(Some));
-        let mut watches = try_join_all(all.map(|who| self.watch(who, participants))).await?;
+        let mut watches = try_join_all(all.map(|peer| self.watch(peer, participants))).await?;
         loop {
             *attempt += 1;
             {
                 let mut taking = pin!(take(*attempt));
                 // The only message expected while the snapshots are being taken is a failure.
-                let failing = select_all(watches.iter_mut().map(|watch| Box::pin(watch.turn(self))));
+                let failing = select_all(watches.iter_mut().map(|watch| Box::pin(watch.next_instruction(self))));
                 tokio::select! {
-                    taken = &mut taking => taken.map_err(Trouble::Told)?,
-                    (turn, ..) = failing => match turn? {
-                        Turn::Fail(error) => return Err(Trouble::Told(error)),
-                        Turn::Open | Turn::Use => return Err(Trouble::Told(out_of_order())),
+                    taken = &mut taking => taken.map_err(SnapshotError::Fatal)?,
+                    (instruction, ..) = failing => match instruction? {
+                        ReadInstruction::Fail(error) => return Err(SnapshotError::Fatal(error)),
+                        ReadInstruction::Open | ReadInstruction::Use => return Err(SnapshotError::Fatal(out_of_order())),
                     },
                 }
             }
-            let content = try_join_all(watches.iter_mut().map(|watch| watch.opened(self))).await?;
-            if content.iter().all(|content| *content) {
+            let accepted = try_join_all(watches.iter_mut().map(|watch| watch.report_opened(self))).await?;
+            if accepted.iter().all(|accepted| *accepted) {
                 return Ok(());
             }
             // A node that accepted the snapshots has stopped watching, so register with it again for the next attempt.
             // The other nodes keep their readers, so that they eventually hold back their commits.
-            let renewed = watches.iter_mut().zip(content).filter(|(_, content)| *content);
+            let renewed = watches.iter_mut().zip(accepted).filter(|(_, accepted)| *accepted);
             try_join_all(renewed.map(async |(watch, _)| {
-                *watch = self.watch(watch.whose(), participants).await?;
+                *watch = self.watch(watch.remote_node(), participants).await?;
                 Ok(())
             }))
             .await?;
@@ -285,17 +292,19 @@ impl Coordinator {
     /// Registers a read on a node (`None` for this node) and waits until the snapshots may be taken.
     async fn watch(
         self: &Arc<Self>,
-        who: Option<Incarnation>,
+        peer: Option<Incarnation>,
         participants: &[ParticipantId],
-    ) -> Result<Watch, Trouble> {
-        let mut watch = match (who, &self.term) {
-            (Some(who), Some(term)) => Watch::There(term.read_at(who, participants).await.map_err(Trouble::Lost)?),
-            _ => Watch::Here(self.reader(participants)),
+    ) -> Result<CommitWatch, SnapshotError> {
+        let mut watch = match (peer, &self.term) {
+            (Some(peer), Some(term)) => {
+                CommitWatch::Remote(term.watch_commits_on(peer, participants).await.map_err(SnapshotError::NoResponse)?)
+            }
+            _ => CommitWatch::Local(self.reader(participants)),
         };
-        match watch.turn(self).await? {
-            Turn::Open => Ok(watch),
-            Turn::Fail(error) => Err(Trouble::Told(error)),
-            Turn::Use => Err(Trouble::Told(out_of_order())),
+        match watch.next_instruction(self).await? {
+            ReadInstruction::Open => Ok(watch),
+            ReadInstruction::Fail(error) => Err(SnapshotError::Fatal(error)),
+            ReadInstruction::Use => Err(SnapshotError::Fatal(out_of_order())),
         }
     }
 
@@ -303,93 +312,99 @@ impl Coordinator {
     ///
     /// # Errors
     /// Fails if the requesting node has disconnected.
-    pub(crate) async fn read_for(self: &Arc<Self>, participants: Vec<ParticipantId>, mut asker: Asker) -> Result<()> {
-        let (mut reader, mut turns) = self.reader(&participants);
+    pub(crate) async fn serve_remote_reader(
+        self: &Arc<Self>,
+        participants: Vec<ParticipantId>,
+        mut requester: RemoteReader,
+    ) -> Result<()> {
+        let (mut reader, mut instructions) = self.reader(&participants);
         loop {
-            let turn = self.turn(&mut turns).await?;
-            asker.tell(&turn).await?;
-            match turn {
-                Turn::Open => {}
-                Turn::Use => {
+            let instruction = self.next_instruction(&mut instructions).await?;
+            requester.send(&instruction).await?;
+            match instruction {
+                ReadInstruction::Open => {}
+                ReadInstruction::Use => {
                     reader.done = true;
                     return Ok(());
                 }
-                Turn::Fail(_) => return Ok(()),
+                ReadInstruction::Fail(_) => return Ok(()),
             }
             tokio::select! {
-                opened = asker.has_opened() => {
+                opened = requester.wait_until_opened() => {
                     opened?;
-                    self.read(Input::Opened(reader.id));
+                    self.step_snapshots(Input::Opened(reader.id));
                 }
-                failed = self.turn(&mut turns) => return asker.tell(&failed?).await,
+                failed = self.next_instruction(&mut instructions) => return requester.send(&failed?).await,
             }
         }
     }
 
-    fn reader(self: &Arc<Self>, participants: &[ParticipantId]) -> (Reader, UnboundedReceiver<Turn>) {
-        let (sender, turns) = mpsc::unbounded_channel();
+    fn reader(self: &Arc<Self>, participants: &[ParticipantId]) -> (Reader, UnboundedReceiver<ReadInstruction>) {
+        let (sender, instructions) = mpsc::unbounded_channel();
         let mut reads = self.reads.lock();
         let id = ReaderId(reads.next);
         reads.next += 1;
         reads.readers.insert(id, sender);
         reads.step(self.now(), Input::Read(id, participants.to_vec()));
-        (Reader { id, coordinator: self.clone(), done: false }, turns)
+        (Reader { id, coordinator: self.clone(), done: false }, instructions)
     }
 
     /// Waits for the reader's next instruction, firing the state machine's timers in the meantime.
-    async fn turn(&self, turns: &mut UnboundedReceiver<Turn>) -> Result<Turn> {
+    async fn next_instruction(&self, instructions: &mut UnboundedReceiver<ReadInstruction>) -> Result<ReadInstruction> {
         loop {
             let wake = self.reads.lock().snapshots.wake_at();
             tokio::select! {
-                turn = turns.recv() => {
-                    return turn.ok_or_else(|| Error::internal("snapshot reader was unregistered unexpectedly"));
+                instruction = instructions.recv() => {
+                    return instruction.ok_or_else(|| Error::internal("snapshot reader was unregistered unexpectedly"));
                 }
-                () = self.until(wake) => self.read(Input::Tick),
+                () = self.sleep_until(wake) => self.step_snapshots(Input::Tick),
             }
         }
     }
 }
 
 /// The reason why snapshots could not be opened.
-enum Trouble {
+enum SnapshotError {
     /// An error to return to the caller without retrying.
-    Told(Error),
+    Fatal(Error),
     /// Another node did not respond.
-    Lost(Error),
+    NoResponse(Error),
 }
 
 /// A reader, on this or another node, that watches for partially applied commits.
-enum Watch {
-    Here((Reader, UnboundedReceiver<Turn>)),
-    There(Elsewhere),
+enum CommitWatch {
+    Local((Reader, UnboundedReceiver<ReadInstruction>)),
+    Remote(RemoteWatch),
 }
 
-impl Watch {
-    async fn turn(&mut self, coordinator: &Coordinator) -> Result<Turn, Trouble> {
+impl CommitWatch {
+    async fn next_instruction(&mut self, coordinator: &Coordinator) -> Result<ReadInstruction, SnapshotError> {
         match self {
-            Watch::Here((_, turns)) => coordinator.turn(turns).await.map_err(Trouble::Told),
-            Watch::There(elsewhere) => elsewhere.turn().await.map_err(Trouble::Lost),
+            CommitWatch::Local((_, instructions)) => {
+                coordinator.next_instruction(instructions).await.map_err(SnapshotError::Fatal)
+            }
+            CommitWatch::Remote(remote) => remote.next_instruction().await.map_err(SnapshotError::NoResponse),
         }
     }
 
-    fn whose(&self) -> Option<Incarnation> {
+    fn remote_node(&self) -> Option<Incarnation> {
         match self {
-            Watch::Here(_) => None,
-            Watch::There(elsewhere) => Some(elsewhere.who),
+            CommitWatch::Local(_) => None,
+            CommitWatch::Remote(remote) => Some(remote.incarnation),
         }
     }
 
     /// Reports that the snapshots were taken. Returns true if they are valid, or false if they must be taken again.
-    async fn opened(&mut self, coordinator: &Coordinator) -> Result<bool, Trouble> {
+    async fn report_opened(&mut self, coordinator: &Coordinator) -> Result<bool, SnapshotError> {
         match self {
-            Watch::Here((reader, _)) => coordinator.read(Input::Opened(reader.id)),
-            Watch::There(elsewhere) => elsewhere.opened().await.map_err(Trouble::Lost)?,
+            CommitWatch::Local((reader, _)) => coordinator.step_snapshots(Input::Opened(reader.id)),
+            CommitWatch::Remote(remote) => remote.report_opened().await.map_err(SnapshotError::NoResponse)?,
         }
-        match self.turn(coordinator).await? {
-            Turn::Open => Ok(false),
-            Turn::Fail(error) => Err(Trouble::Told(error)),
-            Turn::Use => {
-                if let Watch::Here((reader, _)) = self {
+        match self.next_instruction(coordinator).await? {
+            ReadInstruction::Open => Ok(false),
+            ReadInstruction::Fail(error) => Err(SnapshotError::Fatal(error)),
+            ReadInstruction::Use => {
+                if let CommitWatch::Local((reader, _)) = self {
                     reader.done = true;
                 }
                 Ok(true)
@@ -422,7 +437,7 @@ impl Drop for Reader {
 }
 
 /// Returns the error for a new snapshot that is inconsistent with the transaction's earlier snapshots.
-pub(crate) fn torn() -> Error {
+pub(crate) fn torn_read_error() -> Error {
     Error::new(
         ErrorKind::SerializationFailure,
         "could not serialize access due to a concurrent commit on multiple sites",

@@ -4,7 +4,7 @@
 //! active has therefore ended.
 
 use super::Coordinator;
-use atoll_ports::site::{Finished, PreparedName, Site};
+use atoll_ports::site::{FinishOutcome, PreparedName, Site};
 use atoll_protocol::recovery::{Effect, Input};
 use atoll_protocol::{Gid, snapshot};
 use std::sync::{Arc, Weak};
@@ -38,11 +38,11 @@ impl Coordinator {
             let mut machine = self.recovery.lock();
             machine.step(self.now(), input)
         };
-        self.recover_by(effects);
+        self.apply_recovery_effects(effects);
         self.wake.notify_one();
     }
 
-    pub(super) fn recover_by(self: &Arc<Self>, effects: Vec<Effect>) {
+    pub(super) fn apply_recovery_effects(self: &Arc<Self>, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
                 Effect::List { participant, round } => match self.site(participant) {
@@ -52,18 +52,18 @@ impl Coordinator {
                 Effect::Commit(gid) => self.finish(gid, true),
                 Effect::Abort(gid) => self.finish(gid, false),
                 // Only the home participant records decisions, so this version cannot have created the branch.
-                Effect::Ask(gid) => self.recover(Input::Failed(gid)),
-                Effect::Settled(participant) => {
+                Effect::QueryLedger(gid) => self.recover(Input::Failed(gid)),
+                Effect::Resolved(participant) => {
                     // Check again, because a coordinator may have failed since. Holding the lock prevents a new failure
                     // from being recorded.
                     let machine = self.recovery.lock();
-                    if machine.is_settled(participant) {
-                        self.read(snapshot::Input::Settled(participant));
+                    if machine.is_resolved(participant) {
+                        self.step_snapshots(snapshot::Input::Resolved(participant));
                     }
                 }
-                Effect::Forget(decision) => {
-                    self.note_recovered(&decision);
-                    self.forgotten.add(decision);
+                Effect::DeleteDecision(decision) => {
+                    self.record_recovered(&decision);
+                    self.log_cleaner.queue_delete(decision);
                 }
             }
         }
@@ -82,7 +82,7 @@ async fn list(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, round: u64) {
     let listed = site.in_doubt().await;
     let Some(this) = coordinator.upgrade() else { return };
     let names = match listed {
-        Ok(names) if this.settles => names,
+        Ok(names) if this.resolves_in_doubt => names,
         // Leave in-doubt transactions to other nodes. Their changes remain invisible.
         Ok(_) => vec![],
         Err(error) => {
@@ -99,7 +99,7 @@ async fn list(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, round: u64) {
 }
 
 async fn finish(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, gid: Gid, commit: bool) {
-    let finished = match name(gid) {
+    let finished = match prepared_name(gid) {
         Ok(name) => site.finish(&name, commit).await,
         Err(error) => Err(error),
     };
@@ -109,9 +109,9 @@ async fn finish(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, gid: Gid, c
             tracing::info!(%gid, commit, ?found, "resolved a prepared transaction");
             // Commits enter the history when their record is deleted. Branches of this incarnation are recorded by
             // their own commit driver.
-            if !commit && found == Finished::Now && gid.transaction.coordinator != this.me {
-                let why = "no decision was recorded before a restart";
-                this.note_branches(gid.transaction, vec![gid.participant], false, why);
+            if !commit && found == FinishOutcome::Now && gid.transaction.coordinator != this.me {
+                let reason = "no decision was recorded before a restart";
+                this.record_resolved_branches(gid.transaction, vec![gid.participant], false, reason);
             }
             this.recover(Input::Finished(gid));
         }
@@ -123,6 +123,6 @@ async fn finish(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, gid: Gid, c
 }
 
 /// Converts a global transaction ID to the name of its prepared branch.
-pub(super) fn name(gid: Gid) -> atoll_model::Result<PreparedName> {
+pub(super) fn prepared_name(gid: Gid) -> atoll_model::Result<PreparedName> {
     PreparedName::new(gid.to_string())
 }

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A commit in progress.
-pub(super) struct Running {
+pub(super) struct RunningCommit {
     /// The transaction's process-local number.
     pub(super) number: u64,
     pub(super) participants: Vec<ParticipantId>,
@@ -35,12 +35,12 @@ impl Coordinator {
         let sequence = self.sequence.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let id = TransactionId { cluster: self.cluster, coordinator: self.me, sequence };
         let (began, state, pending) = (wall_clock(), TransactionState::Preparing, BTreeSet::new());
-        self.active.lock().insert(id, Running { number, participants, began, state, pending, timestamp: None });
+        self.active.lock().insert(id, RunningCommit { number, participants, began, state, pending, timestamp: None });
         id
     }
 
     /// Records that the decision is being sent to a participant.
-    pub(super) fn decided(&self, id: TransactionId, participant: ParticipantId, commit: bool) {
+    pub(super) fn record_decision_sent(&self, id: TransactionId, participant: ParticipantId, commit: bool) {
         if let Some(running) = self.active.lock().get_mut(&id) {
             running.state = if commit { TransactionState::Committed } else { TransactionState::RollingBack };
             running.pending.insert(participant);
@@ -48,37 +48,45 @@ impl Coordinator {
     }
 
     /// Records that a participant has applied the decision.
-    pub(super) fn applied(&self, id: TransactionId, participant: ParticipantId) {
+    pub(super) fn record_applied(&self, id: TransactionId, participant: ParticipantId) {
         if let Some(running) = self.active.lock().get_mut(&id) {
             running.pending.remove(&participant);
         }
     }
 
     /// Records the cluster-wide commit timestamp.
-    pub(super) fn stamped(&self, id: TransactionId, timestamp: Option<Timestamp>) {
+    pub(super) fn record_timestamp(&self, id: TransactionId, timestamp: Option<Timestamp>) {
         if let Some(running) = self.active.lock().get_mut(&id) {
             running.timestamp = timestamp;
         }
     }
 
     /// Returns the participants that were sent the decision and have not acknowledged it.
-    pub(super) fn pending(&self, id: TransactionId) -> Vec<ParticipantId> {
+    pub(super) fn pending_participants(&self, id: TransactionId) -> Vec<ParticipantId> {
         self.active.lock().get(&id).map(|running| running.pending.iter().copied().collect()).unwrap_or_default()
     }
 
     /// Adds the outcome of an active transaction to the history.
-    pub(super) fn note_end(&self, id: TransactionId, committed: bool, reason: Option<String>) {
+    pub(super) fn record_outcome(&self, id: TransactionId, committed: bool, reason: Option<String>) {
         let (participants, began, timestamp) = match self.active.lock().get(&id) {
             Some(running) => (running.participants.clone(), Some(running.began), running.timestamp),
             None => return,
         };
         let (ended, timestamp) = (wall_clock(), timestamp.filter(|_| committed));
-        self.forgotten.note(Entry { transaction: id, committed, participants, began, ended, reason, timestamp });
+        self.log_cleaner.add_to_history(Entry {
+            transaction: id,
+            committed,
+            participants,
+            began,
+            ended,
+            reason,
+            timestamp,
+        });
     }
 
     /// Adds a transaction of an earlier incarnation to the history, once recovery has committed it everywhere.
-    pub(super) fn note_recovered(&self, decision: &Decision) {
-        self.forgotten.note(Entry {
+    pub(super) fn record_recovered(&self, decision: &Decision) {
+        self.log_cleaner.add_to_history(Entry {
             transaction: decision.transaction,
             committed: true,
             participants: decision.prepared.clone(),
@@ -90,14 +98,20 @@ impl Coordinator {
     }
 
     /// Adds to the history branches that were rolled back for lack of a decision, or were resolved manually.
-    pub(super) fn note_branches(&self, transaction: TransactionId, at: Vec<ParticipantId>, commit: bool, why: &str) {
-        self.forgotten.note(Entry {
+    pub(super) fn record_resolved_branches(
+        &self,
+        transaction: TransactionId,
+        participants: Vec<ParticipantId>,
+        commit: bool,
+        reason: &str,
+    ) {
+        self.log_cleaner.add_to_history(Entry {
             transaction,
             committed: commit,
-            participants: at,
+            participants,
             began: None,
             ended: wall_clock(),
-            reason: Some(why.to_owned()),
+            reason: Some(reason.to_owned()),
             timestamp: None,
         });
     }
@@ -116,8 +130,8 @@ impl Coordinator {
     }
 
     /// Returns the distributed commits in progress, including those of earlier incarnations.
-    pub(crate) fn running(&self) -> Vec<TransactionInfo> {
-        let running = |(id, running): (&TransactionId, &Running)| TransactionInfo {
+    pub(crate) fn running_commits(&self) -> Vec<TransactionInfo> {
+        let running = |(id, running): (&TransactionId, &RunningCommit)| TransactionInfo {
             id: Some(running.number),
             name: Some(id.to_string()),
             state: running.state,
@@ -143,8 +157,8 @@ impl Coordinator {
     }
 
     /// Returns the outcomes of recent distributed transactions, newest first.
-    pub(crate) fn ended(&self) -> Vec<EndedTransaction> {
-        let shown = |entry: Entry| EndedTransaction {
+    pub(crate) fn ended_transactions(&self) -> Vec<EndedTransaction> {
+        let describe = |entry: Entry| EndedTransaction {
             name: entry.transaction.to_string(),
             committed: entry.committed,
             participants: self.names_of(&entry.participants),
@@ -153,31 +167,33 @@ impl Coordinator {
             reason: entry.reason,
             timestamp: entry.timestamp,
         };
-        self.forgotten.ended().into_iter().map(shown).collect()
+        self.log_cleaner.history().into_iter().map(describe).collect()
     }
 
     /// Returns the names and commit timestamps of recent distributed transactions.
-    pub(crate) fn stamps(&self) -> Vec<(String, Timestamp)> {
+    pub(crate) fn commit_timestamps(&self) -> Vec<(String, Timestamp)> {
         let stamp = |entry: Entry| Some((entry.transaction.to_string(), entry.timestamp?));
-        self.forgotten.ended().into_iter().filter_map(stamp).collect()
+        self.log_cleaner.history().into_iter().filter_map(stamp).collect()
     }
 
     /// Returns one site for each participant that prepares branches.
     fn preparing_sites(&self) -> Vec<Arc<dyn Site>> {
-        let removed = self.sites.removed();
+        let removed = self.sites.removed_participants();
         let participants = self.sites.participants().into_iter().filter(|p| !self.is_home(*p) && !removed.contains(p));
         participants.filter_map(|p| self.site(p)).collect()
     }
 
     /// Lists the branches that are currently prepared at the sites.
     pub(crate) async fn in_doubt(&self) -> Vec<InDoubt> {
-        let asked =
+        let requests =
             self.preparing_sites().into_iter().map(|site| async move { (site.participant(), site.prepared().await) });
         let mut all = vec![];
-        for (participant, prepared) in join_all(asked).await {
+        for (participant, prepared) in join_all(requests).await {
             let site = self.name_of(participant);
             match prepared {
-                Ok(branches) => all.extend(branches.into_iter().map(|branch| self.shown(site.clone(), branch))),
+                Ok(branches) => {
+                    all.extend(branches.into_iter().map(|branch| self.describe_branch(site.clone(), branch)))
+                }
                 Err(error) => all.push(InDoubt {
                     site,
                     branch: None,
@@ -191,7 +207,7 @@ impl Coordinator {
         all
     }
 
-    fn shown(&self, site: String, branch: PreparedBranch) -> InDoubt {
+    fn describe_branch(&self, site: String, branch: PreparedBranch) -> InDoubt {
         let gid: Option<Gid> = branch.name.as_str().parse().ok();
         let (owner, decision) = match gid {
             None => ("unknown", None),
@@ -201,7 +217,7 @@ impl Coordinator {
             Verdict::Commit => Some("commit"),
             Verdict::Abort => Some("rollback"),
             Verdict::Leave if self.active.lock().contains_key(&gid?.transaction) => Some("open"),
-            Verdict::Ask | Verdict::Leave => None,
+            Verdict::QueryLedger | Verdict::Leave => None,
         });
         let transaction = gid.map(|gid| gid.transaction.to_string());
         InDoubt { site, branch: Some(branch), transaction, owner: Some(owner), decision, problem: None }
@@ -268,7 +284,7 @@ impl Coordinator {
             ));
         }
         for (_, gid, _) in &found {
-            self.may_resolve(*gid, commit)?;
+            self.check_resolution(*gid, commit)?;
         }
         let mut ended = 0;
         let outcome = async {
@@ -280,18 +296,18 @@ impl Coordinator {
             Ok(())
         };
         let outcome: Result<()> = outcome.await;
-        let at = found.iter().take(ended).map(|(site, ..)| site.participant()).collect();
+        let participants = found.iter().take(ended).map(|(site, ..)| site.participant()).collect();
         tracing::warn!(transaction = %id, commit, ended, "a transaction was resolved manually");
-        self.note_branches(id, at, commit, "resolved by hand");
+        self.record_resolved_branches(id, participants, commit, "resolved by hand");
         outcome.map(|()| ended as u64)
     }
 
     /// Returns an error if the requested resolution contradicts the commit decision.
-    fn may_resolve(&self, gid: Gid, commit: bool) -> Result<()> {
+    fn check_resolution(&self, gid: Gid, commit: bool) -> Result<()> {
         let decided = match self.verdict(gid) {
             Some(Verdict::Commit) => true,
             Some(Verdict::Abort) => false,
-            Some(Verdict::Ask) => {
+            Some(Verdict::QueryLedger) => {
                 return Err(Error::new(
                     ErrorKind::NotInPrerequisiteState,
                     format!("the commit decision for transaction {} is recorded at one of its sites", gid.transaction),

@@ -3,11 +3,11 @@
 //! Invariants: a transaction can commit only if the record matches what the branch wrote. A member's response is
 //! returned only if that member still held its role afterwards.
 
-use super::check::{self, Snapshots};
-use super::entry::{Image, Lock, Op, Work};
+use super::check::{self, MemberSnapshots};
+use super::entry::{Image, Lock, Op, TransactionWork};
 use super::footprint::Footprint;
-use super::leader::{Leader, Open, Place};
-use super::member::logged;
+use super::leader::{BranchGuard, Leader, MemberHandle};
+use super::member::encode_table;
 use super::row_limit;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value};
@@ -15,8 +15,8 @@ use atoll_ports::digest::Digest;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Belonging, Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PreparedName,
-    ReadConsistency, Replica, RowChange, ScanRequest,
+    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck,
+    PreparedName, ReadConsistency, Replica, RowChange, ScanRequest,
 };
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
@@ -25,25 +25,25 @@ use tokio::sync::OnceCell;
 
 /// Maximum number of bytes that a transaction can write to a group. Its log entry is held in memory, and each member
 /// stores it in one transaction.
-const MAX_WRITTEN: usize = 256 << 20;
+const MAX_WRITE_BYTES: usize = 256 << 20;
 
 /// A branch at a replica group.
 pub(super) struct GroupBranch {
-    place: Place,
+    handle: MemberHandle,
     /// `None` if the branch reads from a follower.
     leader: Option<Arc<Leader>>,
     options: BranchOptions,
     /// The branch on the member. It is rolled back when [`BranchRecord::open`] is dropped.
     branch: Arc<dyn Branch>,
-    record: Mutex<Record>,
+    record: Mutex<BranchRecord>,
     /// Snapshots of all members, taken when they are first compared.
-    snapshots: OnceCell<Snapshots>,
+    snapshots: OnceCell<MemberSnapshots>,
 }
 
 #[derive(Default)]
-struct Record {
+struct BranchRecord {
     /// `None` once the branch has ended.
-    open: Option<Open>,
+    open: Option<BranchGuard>,
     ops: Vec<Op>,
     locks: Vec<Lock>,
     footprint: Footprint,
@@ -56,7 +56,7 @@ struct Record {
 /// The member's savepoint, and the size of the record when it was set.
 #[derive(Clone, Copy)]
 struct Savepoint {
-    own: u64,
+    member_savepoint: u64,
     ops: usize,
     locks: usize,
     footprint: usize,
@@ -65,32 +65,33 @@ struct Savepoint {
 
 impl GroupBranch {
     pub(super) async fn begin(
-        place: Place,
+        handle: MemberHandle,
         leader: Option<Arc<Leader>>,
         options: BranchOptions,
     ) -> Result<Arc<dyn Branch>> {
-        Ok(Arc::new(Self::open(place, leader, options).await?))
+        Ok(Arc::new(Self::open(handle, leader, options).await?))
     }
 
-    async fn open(place: Place, leader: Option<Arc<Leader>>, options: BranchOptions) -> Result<GroupBranch> {
-        let open = place.begin(BranchOptions { read_consistency: ReadConsistency::Cluster, ..options }).await?;
-        let (branch, record) = (open.shared(), Mutex::new(Record { open: Some(open), ..Record::default() }));
-        Ok(GroupBranch { place, leader, options, branch, record, snapshots: OnceCell::new() })
+    async fn open(handle: MemberHandle, leader: Option<Arc<Leader>>, options: BranchOptions) -> Result<GroupBranch> {
+        let open = handle.begin(BranchOptions { read_consistency: ReadConsistency::Cluster, ..options }).await?;
+        let (branch, record) =
+            (open.shared(), Mutex::new(BranchRecord { open: Some(open), ..BranchRecord::default() }));
+        Ok(GroupBranch { handle, leader, options, branch, record, snapshots: OnceCell::new() })
     }
 
     /// Purges a fragment on the leader and logs the purge, unless it was already purged.
     pub(super) async fn purge(leader: Arc<Leader>, fragment: FragmentId) -> Result<()> {
-        let this = Self::open(leader.place.clone(), Some(leader), BranchOptions::default()).await?;
-        let member = &this.place.member;
-        if this.place.ask(member.store.define(&*this.branch, fragment, None)).await? {
+        let this = Self::open(leader.handle.clone(), Some(leader), BranchOptions::default()).await?;
+        let member = &this.handle.member;
+        if this.handle.call(member.store.define(&*this.branch, fragment, None)).await? {
             this.alter(fragment, Op::Purge(fragment), member.site.purge(fragment)).await?;
             this.commit().await?;
         }
         Ok(())
     }
 
-    fn copy(&self, at: &Replica) -> Replica {
-        self.place.member.copy(at)
+    fn member_replica(&self, at: &Replica) -> Replica {
+        self.handle.member.replica(at)
     }
 
     fn leader(&self) -> Result<&Arc<Leader>> {
@@ -111,14 +112,14 @@ impl GroupBranch {
             record.ops.push(op);
             record.unfinished += 1;
             record.bytes += bytes;
-            if record.bytes > MAX_WRITTEN {
-                let (most, group) = (MAX_WRITTEN >> 20, self.place.driver.name());
+            if record.bytes > MAX_WRITE_BYTES {
+                let (most, group) = (MAX_WRITE_BYTES >> 20, self.handle.driver.name());
                 let message = format!("a transaction cannot write more than {most} MiB to replica group \"{group}\"");
                 return Err(Error::new(ErrorKind::ProgramLimit, message)
                     .hint("Split the work into several transactions, as atoll load does."));
             }
         }
-        self.place.ask(call).await?;
+        self.handle.call(call).await?;
         let mut record = self.record.lock();
         record.unfinished = record.unfinished.saturating_sub(1);
         Ok(())
@@ -129,29 +130,29 @@ impl GroupBranch {
     async fn alter(&self, fragment: FragmentId, op: Op, call: impl Future<Output = Result<()>>) -> Result<()> {
         let mut whole = Footprint::default();
         whole.add_fragment(fragment, LockMode::Exclusive);
-        drop(self.leader()?.enter(whole, self.options).await?);
+        drop(self.leader()?.wait_for_conflicts(whole, self.options).await?);
         self.record.lock().footprint.add_fragment(fragment, LockMode::Exclusive);
         self.write(op, 0, call).await
     }
 
     /// Wraps a member's result stream so that it fails when the member loses its role.
-    fn watched(&self, batches: Result<BatchStream>) -> Result<BatchStream> {
-        let next = async |(place, mut batches): (Place, BatchStream)| {
-            let batch = place.ask(async { batches.next().await.transpose() }).await?;
-            Ok(batch.map(|batch| (batch, (place, batches))))
+    fn guard_stream(&self, batches: Result<BatchStream>) -> Result<BatchStream> {
+        let next = async |(handle, mut batches): (MemberHandle, BatchStream)| {
+            let batch = handle.call(async { batches.next().await.transpose() }).await?;
+            Ok(batch.map(|batch| (batch, (handle, batches))))
         };
-        Ok(stream::try_unfold((self.place.clone(), self.place.check(batches)?), next).boxed())
+        Ok(stream::try_unfold((self.handle.clone(), self.handle.check(batches)?), next).boxed())
     }
 
     /// Ends the branch and returns its recorded work.
-    fn end(&self) -> Result<(Open, Work)> {
-        let Record { open, ops, locks, footprint, unfinished, .. } = std::mem::take(&mut *self.record.lock());
+    fn end(&self) -> Result<(BranchGuard, TransactionWork)> {
+        let BranchRecord { open, ops, locks, footprint, unfinished, .. } = std::mem::take(&mut *self.record.lock());
         let open = open.ok_or_else(|| Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended"))?;
-        self.place.check(Ok(()))?;
+        self.handle.check(Ok(()))?;
         if unfinished > 0 {
             return Err(Error::new(ErrorKind::InFailedTransaction, "the transaction has failed and is rolled back"));
         }
-        Ok((open, Work { ops: Arc::new(ops), locks, footprint }))
+        Ok((open, TransactionWork { ops: Arc::new(ops), locks, footprint }))
     }
 }
 
@@ -166,24 +167,24 @@ impl Branch for GroupBranch {
     }
 
     async fn take_snapshot(&self) -> Result<()> {
-        self.place.ask(self.branch.take_snapshot()).await
+        self.handle.call(self.branch.take_snapshot()).await
     }
 
     async fn get(&self, at: &Replica, key: &[Value]) -> Result<Option<Row>> {
-        self.place.ask(self.branch.get(&self.copy(at), key)).await
+        self.handle.call(self.branch.get(&self.member_replica(at), key)).await
     }
 
     fn scan(&self, at: &Replica, request: ScanRequest) -> Result<BatchStream> {
-        self.watched(self.branch.scan(&self.copy(at), request))
+        self.guard_stream(self.branch.scan(&self.member_replica(at), request))
     }
 
     fn query(&self, query: SiteQuery) -> Result<BatchStream> {
-        self.watched(self.branch.query(query.map_replicas(|at| Ok::<_, Error>(self.copy(&at)))?))
+        self.guard_stream(self.branch.query(query.map_replicas(|at| Ok::<_, Error>(self.member_replica(&at)))?))
     }
 
     async fn lock(&self, at: &Replica, keys: &[Vec<Value>], mode: LockMode, wait: LockWait) -> Result<Vec<LockedRow>> {
         self.leader()?;
-        let rows = self.place.ask(self.branch.lock(&self.copy(at), keys, mode, wait)).await?;
+        let rows = self.handle.call(self.branch.lock(&self.member_replica(at), keys, mode, wait)).await?;
         let held = keys.iter().zip(&rows).filter(|(_, row)| row.locked && row.row.is_some());
         let held: Vec<Vec<Value>> = held.map(|(key, _)| key.clone()).collect();
         let mut record = self.record.lock();
@@ -203,7 +204,7 @@ impl Branch for GroupBranch {
         mode: LockMode,
     ) -> Result<Option<Row>> {
         self.leader()?;
-        let row = self.place.ask(self.branch.find_unique(&self.copy(at), index, values, mode)).await?;
+        let row = self.handle.call(self.branch.find_unique(&self.member_replica(at), index, values, mode)).await?;
         if !values.iter().any(Value::is_null) {
             let mut record = self.record.lock();
             record.footprint.add_fragment(at.fragment, LockMode::Shared);
@@ -218,7 +219,7 @@ impl Branch for GroupBranch {
         if changes.is_empty() {
             return Ok(());
         }
-        row_limit::check(&self.place, &at.table, &changes).await?;
+        row_limit::check(&self.handle, &at.table, &changes).await?;
         {
             let footprint = &mut self.record.lock().footprint;
             footprint.add_fragment(at.fragment, LockMode::Shared);
@@ -226,47 +227,53 @@ impl Branch for GroupBranch {
         }
         let images = Image::of(&at.table, &changes);
         let bytes = images.iter().map(Image::size).sum();
-        self.write(Op::Write(at.fragment, images), bytes, self.branch.apply(&self.copy(at), changes)).await
+        self.write(Op::Write(at.fragment, images), bytes, self.branch.apply(&self.member_replica(at), changes)).await
     }
 
     async fn build_index(&self, at: &Replica, index: IndexId) -> Result<()> {
-        self.alter(at.fragment, Op::BuildIndex(at.fragment, index), self.branch.build_index(&self.copy(at), index))
-            .await
+        self.alter(
+            at.fragment,
+            Op::BuildIndex(at.fragment, index),
+            self.branch.build_index(&self.member_replica(at), index),
+        )
+        .await
     }
 
     async fn define(&self, at: &Replica, before: Option<&Table>) -> Result<()> {
-        let (member, fragment, table) = (&self.place.member, at.fragment, logged(&at.table)?);
+        let (member, fragment, table) = (&self.handle.member, at.fragment, encode_table(&at.table)?);
         if before.is_none() && at.table.fragments.iter().any(|f| f.id == fragment && f.adopted.contains_key(&at.site)) {
-            check::adoption(&self.place.driver, at).await?;
+            check::check_adoption(&self.handle.driver, at).await?;
         }
         let op = Op::Define { fragment, table: table.clone(), is_new: before.is_none() };
         let defining = async {
-            self.branch.define(&self.copy(at), before.map(|before| member.translate(before)).as_ref()).await?;
+            self.branch
+                .define(&self.member_replica(at), before.map(|before| member.translate(before)).as_ref())
+                .await?;
             member.store.define(&*self.branch, fragment, Some(&table)).await.map(drop)
         };
         self.alter(fragment, op, defining).await
     }
 
-    async fn misplaced(&self, at: &Replica) -> Result<Belonging> {
-        self.place.ask(self.branch.misplaced(&self.copy(at))).await
+    async fn misplaced(&self, at: &Replica) -> Result<PlacementCheck> {
+        self.handle.call(self.branch.misplaced(&self.member_replica(at))).await
     }
 
-    async fn own_digest(&self, at: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
-        self.place.ask(self.branch.own_digest(&self.copy(at), range)).await
+    async fn native_digest(&self, at: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
+        self.handle.call(self.branch.native_digest(&self.member_replica(at), range)).await
     }
 
     /// Returns the leader's drift, plus the drift of the other members and any differences between the members' rows.
     async fn drift(&self, at: &Replica) -> Result<Vec<Drift>> {
-        let mut drift = self.place.ask(self.branch.drift(&self.copy(at))).await?;
+        let mut drift = self.handle.call(self.branch.drift(&self.member_replica(at))).await?;
         if drift.iter().all(|drift| drift.readable) {
-            let snapshots = self.snapshots.get_or_init(|| Snapshots::take(&self.place)).await;
+            let snapshots = self.snapshots.get_or_init(|| MemberSnapshots::take(&self.handle)).await;
             drift.extend(snapshots.differences(at).await);
         }
         Ok(drift)
     }
 
     async fn clear(&self, at: &Replica) -> Result<()> {
-        self.alter(at.fragment, Op::Clear(at.fragment), self.branch.clear(&self.copy(at))).await
+        self.alter(at.fragment, Op::Clear(at.fragment), self.branch.clear(&self.member_replica(at))).await
     }
 
     fn meta(&self) -> Option<&dyn Meta> {
@@ -282,10 +289,10 @@ impl Branch for GroupBranch {
     }
 
     fn savepoint(&self) -> u64 {
-        let Record { ops, locks, footprint, bytes, savepoints, .. } = &mut *self.record.lock();
-        let own = self.branch.savepoint();
+        let BranchRecord { ops, locks, footprint, bytes, savepoints, .. } = &mut *self.record.lock();
+        let member_savepoint = self.branch.savepoint();
         savepoints.push(Savepoint {
-            own,
+            member_savepoint,
             ops: ops.len(),
             locks: locks.len(),
             footprint: footprint.len(),
@@ -296,8 +303,11 @@ impl Branch for GroupBranch {
 
     fn rollback_to(&self, savepoint: u64) {
         let (mut record, at) = (self.record.lock(), savepoint as usize);
-        let Some(Savepoint { own, ops, locks, footprint, bytes }) = record.savepoints.get(at).copied() else { return };
-        self.branch.rollback_to(own);
+        let Some(Savepoint { member_savepoint, ops, locks, footprint, bytes }) = record.savepoints.get(at).copied()
+        else {
+            return;
+        };
+        self.branch.rollback_to(member_savepoint);
         record.savepoints.truncate(at + 1);
         record.ops.truncate(ops);
         record.locks.truncate(locks);
@@ -316,14 +326,14 @@ impl Branch for GroupBranch {
     }
 
     async fn commit(&self) -> Result<Timestamp> {
-        if !self.has_locks() && self.options.isolation != Isolation::Serializable && self.place.over.is_cancelled() {
+        if !self.has_locks() && self.options.isolation != Isolation::Serializable && self.handle.ended.is_cancelled() {
             // The reads remain valid as of their snapshot, even though the leader has changed.
             self.rollback();
             return Ok(self.snapshot());
         }
         let (open, work) = self.end()?;
         if work.ops.is_empty() {
-            return self.place.ask(open.commit()).await;
+            return self.handle.call(open.commit()).await;
         }
         self.leader()?.clone().commit(open, work, self.options).await
     }

@@ -2,8 +2,8 @@
 //!
 //! Invariants: this module commits nothing. Members are compared at the same log index.
 
-use super::driver::{Driver, State};
-use super::leader::Place;
+use super::driver::{Driver, DriverState};
+use super::leader::MemberHandle;
 use super::member::Member;
 use super::rebuild::snapshot;
 use atoll_model::{Error, ErrorKind, Result};
@@ -17,9 +17,9 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// Time that a member has to catch up or respond while commits continue.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time that a member has to catch up or respond while commits are paused.
-const HELD: Duration = Duration::from_secs(2);
+const PAUSED_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Prefix of a finding's detail when the member could not be read.
 const NOT_COMPARED: &str = "not compared";
 
@@ -30,17 +30,18 @@ pub(crate) fn is_uncompared(finding: &Finding, member: &str) -> bool {
 }
 
 /// Checks that a table to be adopted exists on all members with the same rows.
-pub(super) async fn adoption(driver: &Driver, at: &Replica) -> Result<()> {
-    let members = driver.look(|state| driver.setup.listed(state).iter().map(|k| k.member.clone()).collect::<Vec<_>>());
-    let committed = driver.look(|state| state.log.committed());
+pub(super) async fn check_adoption(driver: &Driver, at: &Replica) -> Result<()> {
+    let members = driver
+        .with_state(|state| driver.setup.ordered_members(state).iter().map(|k| k.member.clone()).collect::<Vec<_>>());
+    let committed = driver.with_state(|state| state.log.committed());
     let digest = async |member: &Arc<Member>| {
         let digest = async {
             // The group may have managed this table until recently, so wait for pending entries.
-            caught_up(driver, member, committed, PATIENCE).await?;
-            let copy = member.copy(at);
+            wait_for_catch_up(driver, member, committed, CATCH_UP_TIMEOUT).await?;
+            let copy = member.replica(at);
             member.inspect(&copy).await?.digest(&copy, &KeyRange::ALL).await
         };
-        digest.await.map_err(|error| member.blame(&error))
+        digest.await.map_err(|error| member.annotate_error(&error))
     };
     let digests = try_join_all(members.iter().map(digest)).await?;
     let Some(other) = digests.iter().position(|digest| *digest != digests[0]) else { return Ok(()) };
@@ -56,53 +57,56 @@ pub(super) async fn adoption(driver: &Driver, at: &Replica) -> Result<()> {
     .hint("Stop all writes to the table, and copy it from one member to the others."))
 }
 
-async fn caught_up(driver: &Driver, member: &Member, index: Index, within: Duration) -> Result<()> {
-    let late = |_| Err(Error::new(ErrorKind::SiteUnavailable, "the member has not caught up with the log"));
-    timeout(within, driver.applied(member.id(), index)).await.unwrap_or_else(late)
+async fn wait_for_catch_up(driver: &Driver, member: &Member, index: Index, within: Duration) -> Result<()> {
+    let timed_out = |_| Err(Error::new(ErrorKind::SiteUnavailable, "the member has not caught up with the log"));
+    timeout(within, driver.wait_for_apply(member.id(), index)).await.unwrap_or_else(timed_out)
 }
 
 /// Snapshots of all members at the same log index, with the leader first.
-pub(super) struct Snapshots(Vec<Snapshot>);
+pub(super) struct MemberSnapshots(Vec<Snapshot>);
 
 /// A member and its snapshot, or the error that prevented the snapshot.
 type Snapshot = (Arc<Member>, Result<Arc<dyn Branch>>);
 
 /// Pauses the creation of batches until it is dropped.
-struct Hold<'a>(&'a Driver);
+struct CommitPause<'a>(&'a Driver);
 
-impl Drop for Hold<'_> {
+impl Drop for CommitPause<'_> {
     fn drop(&mut self) {
-        self.0.change(|state| state.holds -= 1);
+        self.0.update_state(|state| state.pauses -= 1);
     }
 }
 
-impl Snapshots {
+impl MemberSnapshots {
     /// Waits for the members to catch up, and then briefly pauses commits to take the snapshots.
-    pub(super) async fn take(place: &Place) -> Snapshots {
-        let driver = &*place.driver;
-        let listed = |state: &State| {
-            (driver.setup.listed(state).iter().map(|k| k.member.clone()).collect(), state.log.committed())
+    pub(super) async fn take(handle: &MemberHandle) -> MemberSnapshots {
+        let driver = &*handle.driver;
+        let listed = |state: &DriverState| {
+            (driver.setup.ordered_members(state).iter().map(|k| k.member.clone()).collect(), state.log.committed())
         };
-        let (mut members, committed): (Vec<Arc<Member>>, _) = driver.look(listed);
-        members.sort_by_key(|member| member.id() != place.member.id());
-        let near = join_all(members.iter().map(|member| caught_up(driver, member, committed, PATIENCE))).await;
-        let (last, _hold) = driver.change(|state| {
-            state.holds += 1;
-            (state.log.last(), Hold(driver))
+        let (mut members, committed): (Vec<Arc<Member>>, _) = driver.with_state(listed);
+        members.sort_by_key(|member| member.id() != handle.member.id());
+        let caught_up_result =
+            join_all(members.iter().map(|member| wait_for_catch_up(driver, member, committed, CATCH_UP_TIMEOUT))).await;
+        let (last, _hold) = driver.update_state(|state| {
+            state.pauses += 1;
+            (state.log.last(), CommitPause(driver))
         });
-        let take = async |(member, near): (&Arc<Member>, Result<()>)| {
-            near?;
-            caught_up(driver, member, last, HELD).await?;
-            timeout(HELD, snapshot(member)).await.unwrap_or_else(|_| Err(super::probe::silent(HELD)))
+        let take = async |(member, caught_up_result): (&Arc<Member>, Result<()>)| {
+            caught_up_result?;
+            wait_for_catch_up(driver, member, last, PAUSED_CATCH_UP_TIMEOUT).await?;
+            timeout(PAUSED_CATCH_UP_TIMEOUT, snapshot(member))
+                .await
+                .unwrap_or_else(|_| Err(super::probe::no_response_error(PAUSED_CATCH_UP_TIMEOUT)))
         };
-        let snapshots = join_all(members.iter().zip(near).map(take)).await;
-        Snapshots(members.into_iter().zip(snapshots).collect())
+        let snapshots = join_all(members.iter().zip(caught_up_result).map(take)).await;
+        MemberSnapshots(members.into_iter().zip(snapshots).collect())
     }
 
     /// Returns the members whose replica differs from the most common content or cannot be read.
     pub(super) async fn differences(&self, at: &Replica) -> Vec<Drift> {
         let digest = async |(member, snapshot): &Snapshot| {
-            let (copy, branch) = (member.copy(at), snapshot.clone()?);
+            let (copy, branch) = (member.replica(at), snapshot.clone()?);
             let (before, drift) = (branch.savepoint(), branch.drift(&copy).await?);
             if let Some(Drift { object, detail, .. }) = drift.first() {
                 return Err(Error::new(ErrorKind::DatatypeMismatch, format!("{object}: {detail}")));
@@ -110,15 +114,15 @@ impl Snapshots {
             branch.digest(&copy, &KeyRange::ALL).await.inspect_err(|_| branch.rollback_to(before))
         };
         let digests: Vec<Result<Digest>> = join_all(self.0.iter().map(digest)).await;
-        let known =
+        let readable =
             || self.0.iter().zip(&digests).filter_map(|((member, _), digest)| Some((member, *digest.as_ref().ok()?)));
-        let alike = |digest: Digest| known().filter(|(_, other)| *other == digest).count();
-        let commonest = known().min_by_key(|(_, digest)| std::cmp::Reverse(alike(*digest)));
+        let count_equal = |digest: Digest| readable().filter(|(_, other)| *other == digest).count();
+        let most_common = readable().min_by_key(|(_, digest)| std::cmp::Reverse(count_equal(*digest)));
         let difference = |((member, _), digest): (&Snapshot, &Result<Digest>)| {
-            let detail = match (digest, commonest) {
+            let detail = match (digest, most_common) {
                 (Err(error), _) => format!("{NOT_COMPARED}: {}", error.message()),
-                (Ok(own), Some((other, theirs))) if *own != theirs => {
-                    format!("its {} rows differ from the {} rows of member \"{}\"", own.rows, theirs.rows, other.name)
+                (Ok(own), Some((other, expected))) if *own != expected => {
+                    format!("its {} rows differ from the {} rows of member \"{}\"", own.rows, expected.rows, other.name)
                 }
                 (Ok(_), _) => return None,
             };

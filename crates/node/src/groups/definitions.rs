@@ -8,11 +8,11 @@
 
 use super::branch::GroupBranch;
 use super::driver::unavailable;
-use super::entry::damaged;
-use super::leader::{Leader, Place};
-use super::member::logged;
+use super::entry::corruption_error;
+use super::leader::{Leader, MemberHandle};
+use super::member::encode_table;
 use super::roster;
-use super::supervise::Supervised;
+use super::supervise::SupervisedGroup;
 use atoll_model::{Catalog, ErrorKind, FragmentId, Result, SiteId, Table};
 use atoll_ports::site::{BranchOptions, Replica};
 use std::collections::BTreeMap;
@@ -21,14 +21,14 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// Delay before a failed comparison is retried with the current catalog.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Waits until the leader may serve. Until then, the group reports the cause as an error. `reconcile` is true if data
 /// loss was accepted.
-pub(super) async fn wait_until_consistent(group: &Supervised, leader: &Arc<Leader>, reconcile: bool) {
-    let name = leader.place.driver.name();
+pub(super) async fn wait_until_consistent(group: &SupervisedGroup, leader: &Arc<Leader>, reconcile: bool) {
+    let name = leader.handle.driver.name();
     loop {
-        let checked = if reconcile { make_consistent(group, leader).await } else { check(group, &leader.place).await };
+        let checked = if reconcile { make_consistent(group, leader).await } else { check(group, &leader.handle).await };
         let error = match checked {
             Ok(()) => break,
             // The member has probably failed, and another one will become leader.
@@ -39,15 +39,15 @@ pub(super) async fn wait_until_consistent(group: &Supervised, leader: &Arc<Leade
         if let Some(error) = error {
             group.block(error);
         }
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
     group.unblock();
 }
 
 /// Fails if the members have definitions that are newer than the catalog.
-async fn check(group: &Supervised, place: &Place) -> Result<()> {
-    let stored = read_definitions(place).await?;
-    let (catalog, definition) = (group.catalog(), &place.driver.setup.group);
+async fn check(group: &SupervisedGroup, handle: &MemberHandle) -> Result<()> {
+    let stored = read_definitions(handle).await?;
+    let (catalog, definition) = (group.catalog(), &handle.driver.setup.group);
     let wanted = replicas_at(&catalog, definition.id);
     for (fragment, table) in &stored {
         let table = parse(table)?;
@@ -73,15 +73,15 @@ fn is_newer(stored: &Table, known: &Table) -> bool {
 }
 
 /// Creates, alters and drops the members' tables until they match the catalog.
-async fn make_consistent(group: &Supervised, leader: &Arc<Leader>) -> Result<()> {
-    let (place, catalog) = (&leader.place, group.catalog());
-    let stored = read_definitions(place).await?;
-    let wanted = replicas_at(&catalog, place.driver.setup.group.id);
+async fn make_consistent(group: &SupervisedGroup, leader: &Arc<Leader>) -> Result<()> {
+    let (handle, catalog) = (&leader.handle, group.catalog());
+    let stored = read_definitions(handle).await?;
+    let wanted = replicas_at(&catalog, handle.driver.setup.group.id);
     let unknown: Vec<FragmentId> = stored.keys().copied().filter(|fragment| !wanted.contains_key(fragment)).collect();
     let mut changed = vec![];
     for (fragment, at) in wanted {
         let before = stored.get(&fragment).map(String::as_str);
-        if before != Some(logged(&at.table)?.as_str()) {
+        if before != Some(encode_table(&at.table)?.as_str()) {
             changed.push((at, before.map(parse).transpose()?));
         }
     }
@@ -95,7 +95,7 @@ async fn make_consistent(group: &Supervised, leader: &Arc<Leader>) -> Result<()>
         GroupBranch::purge(leader.clone(), fragment).await?;
     }
     for (at, before) in changed {
-        let branch = GroupBranch::begin(place.clone(), Some(leader.clone()), BranchOptions::default()).await?;
+        let branch = GroupBranch::begin(handle.clone(), Some(leader.clone()), BranchOptions::default()).await?;
         branch.define(&at, before.as_ref()).await?;
         for index in &at.table.indexes {
             if before.as_ref().is_some_and(|before| before.index(index.id).is_none()) {
@@ -104,25 +104,25 @@ async fn make_consistent(group: &Supervised, leader: &Arc<Leader>) -> Result<()>
         }
         branch.commit().await?;
     }
-    roster::store(group, &place.driver.setup, |roster| roster.reconcile = false).await.map(drop)
+    roster::store(group, &handle.driver.setup, |roster| roster.reconcile = false).await.map(drop)
 }
 
-async fn read_definitions(place: &Place) -> Result<BTreeMap<FragmentId, String>> {
-    let store = &place.member.store;
-    let branch = place.ask(store.read()).await?;
-    Ok(place.ask(store.definitions(&*branch)).await?.into_iter().collect())
+async fn read_definitions(handle: &MemberHandle) -> Result<BTreeMap<FragmentId, String>> {
+    let store = &handle.member.store;
+    let branch = handle.call(store.begin_read_only()).await?;
+    Ok(handle.call(store.definitions(&*branch)).await?.into_iter().collect())
 }
 
 fn parse(table: &str) -> Result<Table> {
-    serde_json::from_str(table).map_err(damaged)
+    serde_json::from_str(table).map_err(corruption_error)
 }
 
 /// Returns the replicas that the catalog allocates to a group.
 fn replicas_at(catalog: &Catalog, group: SiteId) -> BTreeMap<FragmentId, Replica> {
     let mut replicas = BTreeMap::new();
     for table in catalog.tables.values() {
-        for fragment in table.fragments.iter().chain(table.heirs()) {
-            if fragment.copies().any(|site| site == group) {
+        for fragment in table.fragments.iter().chain(table.target_fragments()) {
+            if fragment.all_replicas().any(|site| site == group) {
                 replicas.insert(fragment.id, Replica { site: group, fragment: fragment.id, table: table.clone() });
             }
         }

@@ -10,15 +10,15 @@
 //! - A member applies a batch only after the leader has locally committed it and all earlier batches, so a follower is
 //!   never ahead of the leader.
 
-use super::entry::{self, Batch, Entry, Header, Mark, Work};
+use super::entry::{self, Batch, CommitMarker, Entry, Header, TransactionWork};
 use super::epochs::Epochs;
 use super::member::Member;
 use super::rollback::{RollbackDetector, Watermarks};
-use super::store::PORTION;
-use super::supervise::Setup;
+use super::store::MAX_TRANSFER_BYTES;
+use super::supervise::DriverSetup;
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_ports::site::PreparedName;
-use atoll_protocol::group::{self, Epoch, Index, Progress, Standing};
+use atoll_protocol::group::{self, Epoch, Index, MemberRole, Progress};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -29,37 +29,37 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Size in bytes at which a batch is full.
-const BATCH: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Maximum number of bytes of committed batches kept in memory for lagging members.
-const RECENT: u64 = 64 << 20;
+const MAX_CACHED_BYTES: u64 = 64 << 20;
 /// Number of batches that a member can apply in negligible time.
-const NEAR: Index = 512;
+const NEGLIGIBLE_LAG: Index = 512;
 /// Fixed cost of a batch in bytes, added to its size.
-const OVERHEAD: u64 = 64;
+const BATCH_OVERHEAD_BYTES: u64 = 64;
 
 /// The driver of a replica group for one epoch.
 pub(super) struct Driver {
-    pub(super) setup: Arc<Setup>,
+    pub(super) setup: Arc<DriverSetup>,
     pub(super) epoch: Epoch,
     /// Cancelled when the driver stops.
-    pub(super) over: CancellationToken,
+    pub(super) stopped: CancellationToken,
     pub(super) epochs: Arc<Epochs>,
     pub(super) rollbacks: RollbackDetector,
-    state: Mutex<State>,
+    state: Mutex<DriverState>,
     changed: Notify,
     marks: AtomicU64,
 }
 
 /// The driver's mutable state.
-pub(super) struct State {
+pub(super) struct DriverState {
     pub(super) log: group::Driver,
-    pub(super) members: BTreeMap<SiteId, Known>,
+    pub(super) members: BTreeMap<SiteId, MemberState>,
     /// The current or incoming leader.
-    pub(super) office: Option<Office>,
+    pub(super) leader_state: Option<LeaderState>,
     /// Unresolved prepared transactions in the log, with the index of their batch.
-    pub(super) in_doubt: BTreeMap<PreparedName, (Index, Arc<Work>)>,
+    pub(super) in_doubt: BTreeMap<PreparedName, (Index, Arc<TransactionWork>)>,
     /// Number of callers that have paused the creation of batches.
-    pub(super) holds: usize,
+    pub(super) pauses: usize,
     /// A member that has committed transactions which the log lacks.
     pub(super) conflict: Option<SiteId>,
     /// The member that has promised a later epoch, which fences this driver.
@@ -73,11 +73,11 @@ pub(super) struct State {
     milestones: VecDeque<(u64, Index)>,
     waiting: VecDeque<(Index, oneshot::Sender<Index>)>,
     /// For each batch, the number of entries that the leader has not finished committing locally.
-    unshown: BTreeMap<Index, usize>,
+    pending_on_leader: BTreeMap<Index, usize>,
 }
 
 /// The driver's state for one member, apart from its log position.
-pub(super) struct Known {
+pub(super) struct MemberState {
     pub(super) member: Arc<Member>,
     /// Cancelled when the member stops following the log.
     pub(super) session: CancellationToken,
@@ -86,7 +86,7 @@ pub(super) struct Known {
     /// The error that prevents the member from replicating or applying the log.
     pub(super) problem: Option<Error>,
     /// Time at which the last successful probe was sent.
-    pub(super) heard: Option<Instant>,
+    pub(super) last_probe_sent: Option<Instant>,
     pub(super) latency: Option<Duration>,
     pub(super) up_since: Option<Instant>,
     pub(super) crashes: u32,
@@ -96,9 +96,9 @@ pub(super) struct Known {
 
 /// One member's period as leader.
 #[derive(Clone)]
-pub(super) struct Office {
+pub(super) struct LeaderState {
     pub(super) member: SiteId,
-    pub(super) over: CancellationToken,
+    pub(super) ended: CancellationToken,
 }
 
 /// An entry waiting for its batch, or a request for a batch without an entry.
@@ -110,38 +110,38 @@ pub(super) struct Proposal {
 }
 
 /// A committed entry. Members do not apply its batch until this is dropped.
-pub(super) struct Logged<'a> {
+pub(super) struct LoggedEntry<'a> {
     driver: &'a Driver,
     pub(super) index: Index,
 }
 
 impl Driver {
     pub(super) fn new(
-        setup: Arc<Setup>,
+        setup: Arc<DriverSetup>,
         log: group::Driver,
         members: Vec<Arc<Member>>,
-        over: CancellationToken,
+        stopped: CancellationToken,
         epochs: Arc<Epochs>,
         rollbacks: RollbackDetector,
     ) -> Arc<Self> {
-        let known = |member: Arc<Member>| Known {
+        let member_state = |member: Arc<Member>| MemberState {
             member,
-            session: over.child_token(),
+            session: stopped.child_token(),
             applied: 0,
             problem: None,
-            heard: None,
+            last_probe_sent: None,
             latency: None,
             up_since: None,
             crashes: 0,
             statement_limit: None,
         };
         let epoch = log.epoch();
-        let state = Mutex::new(State {
+        let state = Mutex::new(DriverState {
             log,
-            members: members.into_iter().map(|member| (member.id(), known(member))).collect(),
-            office: None,
+            members: members.into_iter().map(|member| (member.id(), member_state(member))).collect(),
+            leader_state: None,
             in_doubt: BTreeMap::new(),
-            holds: 0,
+            pauses: 0,
             conflict: None,
             fenced_at: None,
             queue: VecDeque::new(),
@@ -149,12 +149,12 @@ impl Driver {
             written: 0,
             milestones: VecDeque::new(),
             waiting: VecDeque::new(),
-            unshown: BTreeMap::new(),
+            pending_on_leader: BTreeMap::new(),
         });
         Arc::new(Driver {
             setup,
             epoch,
-            over,
+            stopped,
             epochs,
             rollbacks,
             state,
@@ -169,17 +169,17 @@ impl Driver {
     }
 
     /// Calls a function with read access to the state.
-    pub(super) fn look<T>(&self, at: impl FnOnce(&State) -> T) -> T {
+    pub(super) fn with_state<T>(&self, at: impl FnOnce(&DriverState) -> T) -> T {
         at(&self.state.lock())
     }
 
     /// Modifies the state and wakes all waiters.
-    pub(super) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    pub(super) fn update_state<T>(&self, change: impl FnOnce(&mut DriverState) -> T) -> T {
         let mut state = self.state.lock();
         let outcome = change(&mut state);
-        state.settle();
-        if state.log.is_over() {
-            self.over.cancel();
+        state.complete_committed();
+        if state.log.is_terminated() {
+            self.stopped.cancel();
         }
         drop(state);
         self.changed.notify_waiters();
@@ -187,10 +187,10 @@ impl Driver {
     }
 
     /// Waits until `find` returns a value for the state.
-    pub(super) async fn until<T>(&self, mut find: impl FnMut(&State) -> Option<T>) -> T {
+    pub(super) async fn wait_until<T>(&self, mut find: impl FnMut(&DriverState) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
-            if let Some(found) = self.look(&mut find) {
+            if let Some(found) = self.with_state(&mut find) {
                 return found;
             }
             changed.await;
@@ -201,29 +201,29 @@ impl Driver {
     ///
     /// # Errors
     /// The error that prevents the member from applying it soon.
-    pub(super) async fn applied(&self, member: SiteId, index: Index) -> Result<()> {
-        let outcome = |state: &State| {
-            let known = &state.members[&member];
-            if known.applied >= index {
+    pub(super) async fn wait_for_apply(&self, member: SiteId, index: Index) -> Result<()> {
+        let outcome = |state: &DriverState| {
+            let member_state = &state.members[&member];
+            if member_state.applied >= index {
                 return Some(Ok(()));
             }
-            known.member.awaited.notify_one();
-            known.problem.clone().map(Err)
+            member_state.member.awaited.notify_one();
+            member_state.problem.clone().map(Err)
         };
-        self.over
-            .run_until_cancelled(self.until(outcome))
+        self.stopped
+            .run_until_cancelled(self.wait_until(outcome))
             .await
             .unwrap_or_else(|| Err(self.unavailable("its driver is restarting")))
     }
 
     /// Raises the members' watermarks to their acknowledged positions and returns them.
     pub(super) fn update_watermarks(&self) -> Watermarks {
-        self.look(|state| self.rollbacks.update(&state.log, state.members.keys().copied()))
+        self.with_state(|state| self.rollbacks.update(&state.log, state.members.keys().copied()))
     }
 
     /// Allocates a unique commit marker.
-    pub(super) fn mark(&self) -> Mark {
-        Mark { epoch: self.epoch, number: self.marks.fetch_add(1, Ordering::Relaxed) }
+    pub(super) fn next_mark(&self) -> CommitMarker {
+        CommitMarker { epoch: self.epoch, number: self.marks.fetch_add(1, Ordering::Relaxed) }
     }
 
     /// Logs an entry, or an empty barrier if `entry` is `None`, after all earlier proposals. Waits until it is
@@ -232,27 +232,27 @@ impl Driver {
     /// # Errors
     /// `SerializationFailure` if `leadership` is already cancelled, or `StatementCompletionUnknown` if the driver
     /// stops.
-    pub(super) async fn log(&self, office: &CancellationToken, entry: Option<Entry>) -> Result<Logged<'_>> {
-        let bytes = entry.as_ref().map(|entry| entry::write(entry, vec![])).transpose()?.unwrap_or_default();
-        let ((committed, index), defines) = (oneshot::channel(), entry.as_ref().is_some_and(Entry::defines));
-        self.change(|state| {
+    pub(super) async fn log(&self, leadership: &CancellationToken, entry: Option<Entry>) -> Result<LoggedEntry<'_>> {
+        let bytes = entry.as_ref().map(|entry| entry::encode_into(entry, vec![])).transpose()?.unwrap_or_default();
+        let ((committed, index), defines) = (oneshot::channel(), entry.as_ref().is_some_and(Entry::has_ddl));
+        self.update_state(|state| {
             // Check under the lock, so that the next leader's first batch is ordered after this entry.
-            if office.is_cancelled() {
+            if leadership.is_cancelled() {
                 return Err(self.leader_lost());
             }
             state.queue.push_back(Proposal { entry, bytes, defines, committed });
             Ok(())
         })?;
-        match self.over.run_until_cancelled(index).await {
-            Some(Ok(index)) => Ok(Logged { driver: self, index }),
-            _ => Err(self.unknown("its driver has stopped")),
+        match self.stopped.run_until_cancelled(index).await {
+            Some(Ok(index)) => Ok(LoggedEntry { driver: self, index }),
+            _ => Err(self.unknown_outcome("its driver has stopped")),
         }
     }
 
     /// Waits until a batch ordered after all earlier proposals is committed.
     pub(super) async fn barrier(self: &Arc<Self>) -> Result<Index> {
         let driver = self.clone();
-        to_its_end(async move { Ok(driver.log(&driver.over, None).await?.index) }).await
+        run_to_completion(async move { Ok(driver.log(&driver.stopped, None).await?.index) }).await
     }
 
     /// Returns the error for an unavailable group (08006).
@@ -268,7 +268,7 @@ impl Driver {
     }
 
     /// Returns the error for an unknown commit outcome (40003).
-    pub(super) fn unknown(&self, why: &str) -> Error {
+    pub(super) fn unknown_outcome(&self, why: &str) -> Error {
         let message = format!("the outcome of a commit in replica group \"{}\" is unknown: {why}", self.name());
         Error::new(ErrorKind::StatementCompletionUnknown, message)
             .hint("Check whether the transaction took effect before retrying it.")
@@ -283,32 +283,36 @@ pub(super) fn unavailable(group: &str, why: impl std::fmt::Display) -> Error {
 }
 
 /// Runs `work` in its own task, so that a logged entry is processed to completion even if the caller is cancelled.
-pub(super) async fn to_its_end<T: Send + 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
+pub(super) async fn run_to_completion<T: Send + 'static>(
+    work: impl Future<Output = Result<T>> + Send + 'static,
+) -> Result<T> {
     tokio::spawn(work).await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
 }
 
-impl Drop for Logged<'_> {
+impl Drop for LoggedEntry<'_> {
     fn drop(&mut self) {
         let mut state = self.driver.state.lock();
-        let left = state.unshown.entry(self.index).or_insert(1);
+        let left = state.pending_on_leader.entry(self.index).or_insert(1);
         *left -= 1;
         if *left == 0 {
-            state.unshown.remove(&self.index);
+            state.pending_on_leader.remove(&self.index);
             drop(state);
             self.driver.changed.notify_waiters();
         }
     }
 }
 
-impl State {
+impl DriverState {
     /// Returns the state of one of the driver's members.
-    pub(super) fn known(&mut self, member: SiteId) -> &mut Known {
+    pub(super) fn member_mut(&mut self, member: SiteId) -> &mut MemberState {
         self.members.get_mut(&member).expect("a driver's members are fixed, and tasks run only for those members")
     }
 
     /// Returns the members whose protocol state satisfies `predicate`.
-    pub(super) fn those(&self, holds: fn(&Progress) -> bool) -> impl Iterator<Item = &Known> {
-        self.members.values().filter(move |known| self.log.progress(known.member.id()).is_some_and(holds))
+    pub(super) fn members_where(&self, predicate: fn(&Progress) -> bool) -> impl Iterator<Item = &MemberState> {
+        self.members
+            .values()
+            .filter(move |member_state| self.log.progress(member_state.member.id()).is_some_and(predicate))
     }
 
     /// Returns true if the member responds, but its data is lost or stale and its rebuild has not started.
@@ -318,49 +322,55 @@ impl State {
 
     /// Returns the current or incoming leader.
     pub(super) fn leader(&self) -> Option<SiteId> {
-        self.office.as_ref().filter(|office| !office.over.is_cancelled()).map(|office| office.member)
+        self.leader_state
+            .as_ref()
+            .filter(|leadership| !leadership.ended.is_cancelled())
+            .map(|leadership| leadership.member)
     }
 
     /// Returns the index of the last batch that members may apply.
-    pub(super) fn shown(&self) -> Index {
-        self.unshown.keys().next().map_or(Index::MAX, |index| index - 1).min(self.log.committed())
+    pub(super) fn apply_limit(&self) -> Index {
+        self.pending_on_leader.keys().next().map_or(Index::MAX, |index| index - 1).min(self.log.committed())
     }
 
     /// Returns true if an idle member should start a new batch.
     pub(super) fn is_batch_due(&self, member: SiteId) -> bool {
-        !self.queue.is_empty() && self.holds == 0 && self.log.progress(member).is_some_and(Progress::votes)
+        !self.queue.is_empty() && self.pauses == 0 && self.log.progress(member).is_some_and(Progress::votes)
     }
 
     /// Creates a batch from the queued proposals.
-    pub(super) fn cut(&mut self, max_log: u64) -> Result<()> {
+    pub(super) fn create_batch(&mut self, max_log: u64) -> Result<()> {
         let (mut count, mut bytes) = (0, 0);
         for (at, proposal) in self.queue.iter().enumerate() {
-            if at > 0 && (bytes >= BATCH || proposal.defines || self.queue[0].defines) {
+            if at > 0 && (bytes >= MAX_BATCH_BYTES || proposal.defines || self.queue[0].defines) {
                 break;
             }
             (count, bytes) = (at + 1, bytes + proposal.bytes.len());
         }
         let Some(index) = (count > 0).then(|| self.log.propose()).flatten() else { return Ok(()) };
         let proposals: Vec<Proposal> = self.queue.drain(..count).collect();
-        proposals.iter().filter_map(|proposal| proposal.entry.as_ref()).for_each(|entry| self.note(index, entry));
+        proposals
+            .iter()
+            .filter_map(|proposal| proposal.entry.as_ref())
+            .for_each(|entry| self.track_in_doubt(index, entry));
         let header = Header {
             epoch: self.log.epoch(),
-            leader: self.office.as_ref().map(|office| office.member),
+            leader: self.leader_state.as_ref().map(|leadership| leadership.member),
             checkpoint: self.in_doubt.values().map(|(prepared, _)| prepared - 1).min().unwrap_or(index),
-            defines: proposals[0].defines,
+            has_ddl: proposals[0].defines,
         };
         let batch = Batch::new(index, &header, proposals.iter().map(|proposal| proposal.bytes.as_slice()))?;
-        self.unshown.insert(index, count);
+        self.pending_on_leader.insert(index, count);
         self.waiting.extend(proposals.into_iter().map(|proposal| (index, proposal.committed)));
         let before = self.written;
-        self.written += batch.body.len() as u64 + OVERHEAD;
+        self.written += batch.body.len() as u64 + BATCH_OVERHEAD_BYTES;
         self.recent.push_back((before, batch));
         self.bound_log(index, max_log);
         Ok(())
     }
 
     /// Updates the set of in-doubt transactions for a log entry.
-    pub(super) fn note(&mut self, index: Index, entry: &Entry) {
+    pub(super) fn track_in_doubt(&mut self, index: Index, entry: &Entry) {
         match entry {
             Entry::Prepare(name, work) => drop(self.in_doubt.insert(name.clone(), (index, work.clone()))),
             Entry::Commit { resolves: Some(name), .. } | Entry::Abort(name) => drop(self.in_doubt.remove(name)),
@@ -373,8 +383,8 @@ impl State {
             self.milestones.push_back((self.written, last));
         }
         // Do not expire the log while a member is being rebuilt, or it would fall behind repeatedly.
-        let is_being_built = |p: &Progress| p.is_rebuilding() || p.follows() && p.standing == Standing::Learner;
-        let waits = self.those(is_being_built).next().is_some();
+        let is_being_built = |p: &Progress| p.is_rebuilding() || p.follows() && p.role == MemberRole::Learner;
+        let waits = self.members_where(is_being_built).next().is_some();
         while let Some((_, index)) = self.milestones.pop_front_if(|(bytes, _)| self.written - *bytes > max_log) {
             if !waits {
                 self.log.expire(index);
@@ -389,53 +399,65 @@ impl State {
         let fits = |batch: &&Batch| {
             let before = bytes;
             bytes += batch.body.len();
-            batch.index <= last && before < PORTION
+            batch.index <= last && before < MAX_TRANSFER_BYTES
         };
-        Some(self.recent.range(self.place(first)?..).map(|(_, batch)| batch).take_while(fits).cloned().collect())
+        Some(
+            self.recent
+                .range(self.cache_position(first)?..)
+                .map(|(_, batch)| batch)
+                .take_while(fits)
+                .cloned()
+                .collect(),
+        )
     }
 
-    fn place(&self, index: Index) -> Option<usize> {
-        let place = usize::try_from(index.checked_sub(self.recent.front()?.1.index)?).ok()?;
-        (place < self.recent.len()).then_some(place)
+    fn cache_position(&self, index: Index) -> Option<usize> {
+        let position = usize::try_from(index.checked_sub(self.recent.front()?.1.index)?).ok()?;
+        (position < self.recent.len()).then_some(position)
     }
 
     /// Returns the number of batches by which a member lags behind the most advanced voter, or 0 if the lag is
     /// negligible.
-    pub(super) fn lag(&self, known: &Known) -> Index {
-        let voters = self.those(Progress::votes).filter(|other| other.problem.is_none());
+    pub(super) fn lag(&self, member_state: &MemberState) -> Index {
+        let voters = self.members_where(Progress::votes).filter(|other| other.problem.is_none());
         let Some(best) = voters.max_by_key(|other| other.applied) else { return 0 };
-        let (batches, bytes) =
-            (best.applied.saturating_sub(known.applied), self.backlog(known).saturating_sub(self.backlog(best)));
-        if batches <= NEAR && bytes <= BATCH as u64 { 0 } else { batches }
+        let (batches, bytes) = (
+            best.applied.saturating_sub(member_state.applied),
+            self.backlog(member_state).saturating_sub(self.backlog(best)),
+        );
+        if batches <= NEGLIGIBLE_LAG && bytes <= MAX_BATCH_BYTES as u64 { 0 } else { batches }
     }
 
     /// Returns the number of bytes in memory that a member has not applied yet.
-    pub(super) fn backlog(&self, known: &Known) -> u64 {
+    pub(super) fn backlog(&self, member_state: &MemberState) -> u64 {
         let first = self.recent.front().map_or(0, |(_, batch)| batch.index);
-        let next = self.place(first.max(known.applied + 1));
-        next.map_or(0, |place| self.written - self.recent[place].0)
+        let next = self.cache_position(first.max(member_state.applied + 1));
+        next.map_or(0, |position| self.written - self.recent[position].0)
     }
 
     /// Notifies the proposers of committed batches, and evicts batches that are no longer needed in memory.
-    fn settle(&mut self) {
+    fn complete_committed(&mut self) {
         let committed = self.log.committed();
         while let Some((index, waiter)) = self.waiting.pop_front_if(|(index, _)| *index <= committed) {
             // The proposer waits for as long as the driver runs, so a failed send can be ignored.
             let _ = waiter.send(index);
         }
-        let applied = self.those(Progress::follows).map(|known| known.applied).min().unwrap_or(0);
+        let applied = self.members_where(Progress::follows).map(|member_state| member_state.applied).min().unwrap_or(0);
         let written = self.written;
-        let is_spare = |(before, batch): &mut (u64, Batch)| {
-            batch.index <= committed && (batch.index <= applied || written - *before > RECENT + batch.body.len() as u64)
+        let is_evictable = |(before, batch): &mut (u64, Batch)| {
+            batch.index <= committed
+                && (batch.index <= applied || written - *before > MAX_CACHED_BYTES + batch.body.len() as u64)
         };
-        while self.recent.pop_front_if(is_spare).is_some() {}
+        while self.recent.pop_front_if(is_evictable).is_some() {}
     }
 }
 
-impl Known {
+impl MemberState {
     /// Returns true if the member has recently responded to a probe and has no known problem.
-    pub(super) fn is_well(&self, patience: Duration) -> bool {
-        let is_heard = self.heard.is_some_and(|sent| sent.elapsed() < patience + 2 * self.latency.unwrap_or_default());
-        is_heard && self.problem.is_none() && !self.member.site.is_down()
+    pub(super) fn is_healthy(&self, probe_timeout: Duration) -> bool {
+        let has_responded = self
+            .last_probe_sent
+            .is_some_and(|sent| sent.elapsed() < probe_timeout + 2 * self.latency.unwrap_or_default());
+        has_responded && self.problem.is_none() && !self.member.site.is_down()
     }
 }

@@ -6,17 +6,17 @@
 //!
 //! Invariant: at most one member is the leader at a time, and it has applied all committed entries.
 
-use super::apply::abort_left;
+use super::apply::abort_leftover_prepared;
 use super::definitions;
-use super::driver::{Driver, Known, Office, State};
-use super::leader::{Leader, Place};
-use super::replay::{Copies, Replay};
-use super::supervise::Supervised;
+use super::driver::{Driver, DriverState, LeaderState, MemberState};
+use super::leader::{Leader, MemberHandle};
+use super::replay::{MemberReplicas, Replay};
+use super::supervise::SupervisedGroup;
 use crate::time::wall_clock;
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
 use atoll_ports::group::GroupElection;
 use atoll_ports::site::BranchOptions;
-use atoll_protocol::election::nomination::{Candidate, Nomination, Policy, Position, Question};
+use atoll_protocol::election::nomination::{Candidate, Nomination, NominationRequest, Policy, Position};
 use atoll_protocol::group::Progress;
 use atoll_protocol::membership::State as Liveness;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,103 +26,104 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Delay before trying the next nominee after one has failed.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Delay after a nominee whose session or driver is ending. Without it, the loop would never yield to the task that
 /// records that end.
-const SHORT_PAUSE: Duration = Duration::from_millis(1);
+const YIELD_DELAY: Duration = Duration::from_millis(1);
 /// Time that open transactions have to finish during a leadership transfer.
-const DRAIN: Duration = Duration::from_millis(500);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Percentage by which another member must be faster for the `seer` policy to replace the leader.
-const MARGIN: u32 = 20;
+const SEER_MARGIN_PERCENT: u32 = 20;
 
 /// Elects a new leader whenever the group has none, for as long as the driver runs. `reconcile` is true if data loss
 /// was accepted, in which case the members' tables are first changed to match the catalog.
-pub(super) async fn run(group: Arc<Supervised>, driver: Arc<Driver>, reconcile: bool) -> Result<()> {
+pub(super) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconcile: bool) -> Result<()> {
     let setup = &driver.setup;
-    let before = recover(&driver).await?;
+    let previous = recover(&driver).await?;
     let local = setup.members.iter().copied().find(|member| setup.is_local(*member) && setup.is_in_cluster());
-    let mut favourite = local.or(before).or(setup.members.first().copied());
+    let mut preferred = local.or(previous).or(setup.members.first().copied());
     // Members are sealed concurrently, so give the preferred member a moment to respond.
-    let is_there = |state: &State| {
-        favourite
-            .is_none_or(|member| state.members.get(&member).is_none_or(|k| k.heard.is_some() || k.problem.is_some()))
+    let has_responded = |state: &DriverState| {
+        preferred.is_none_or(|member| {
+            state.members.get(&member).is_none_or(|k| k.last_probe_sent.is_some() || k.problem.is_some())
+        })
     };
-    let _ = timeout(setup.options.patience, driver.until(|state| is_there(state).then_some(()))).await;
-    let (mut passed, mut wanted, mut is_consistent) = (BTreeSet::new(), group.wanted.subscribe(), false);
+    let _ = timeout(setup.options.failure_timeout, driver.wait_until(|state| has_responded(state).then_some(()))).await;
+    let (mut failed, mut requested, mut is_consistent) = (BTreeSet::new(), group.requested_leader.subscribe(), false);
     loop {
-        let nominee = driver.until(|state| nominee(&driver, state, favourite, &passed)).await;
-        let over = driver.over.child_token();
-        let member = driver.change(|state| {
+        let nominee = driver.wait_until(|state| choose_nominee(&driver, state, preferred, &failed)).await;
+        let ended = driver.stopped.child_token();
+        let member = driver.update_state(|state| {
             let known = &state.members[&nominee];
             let member = (!known.session.is_cancelled()).then(|| known.member.clone())?;
-            state.office = Some(Office { member: nominee, over: over.clone() });
+            state.leader_state = Some(LeaderState { member: nominee, ended: ended.clone() });
             Some(member)
         });
         let Some(member) = member else {
-            sleep(SHORT_PAUSE).await;
+            sleep(YIELD_DELAY).await;
             continue;
         };
-        let mut tenure = Tenure(Place::new(driver.clone(), member, over), None);
-        match take_office(&tenure.0).await {
+        let mut guard = LeadershipGuard(MemberHandle::new(driver.clone(), member, ended), None);
+        match install_leader(&guard.0).await {
             Ok(leader) => {
-                let leader = tenure.1.insert(Arc::new(leader)).clone();
+                let leader = guard.1.insert(Arc::new(leader)).clone();
                 if !is_consistent {
                     let checked = definitions::wait_until_consistent(&group, &leader, reconcile);
-                    if tenure.0.over.run_until_cancelled(checked).await.is_none() {
+                    if guard.0.ended.run_until_cancelled(checked).await.is_none() {
                         continue;
                     }
                     is_consistent = true;
                 }
-                tracing::info!(group = driver.name(), leader = tenure.0.member.name, "elected a leader");
-                setup.seat.take(leader);
-                (favourite, passed) = (Some(nominee), BTreeSet::new());
+                tracing::info!(group = driver.name(), leader = guard.0.member.name, "elected a leader");
+                setup.leader_slot.install(leader);
+                (preferred, failed) = (Some(nominee), BTreeSet::new());
                 tokio::select! {
-                    () = tenure.0.over.cancelled() => {}
-                    () = tenure.0.abort_orphans() => {}
-                    Ok(()) = wanted.changed() => {
-                        favourite = *wanted.borrow_and_update();
-                        drain(&tenure.0).await;
+                    () = guard.0.ended.cancelled() => {}
+                    () = guard.0.abort_orphans() => {}
+                    Ok(()) = requested.changed() => {
+                        preferred = *requested.borrow_and_update();
+                        drain(&guard.0).await;
                     }
                 }
             }
             Err(error) => {
-                tracing::debug!(group = driver.name(), member = tenure.0.member.name, %error, "could not install nominee as leader");
-                passed.insert(nominee);
-                sleep(if tenure.0.over.is_cancelled() { SHORT_PAUSE } else { PAUSE }).await;
+                tracing::debug!(group = driver.name(), member = guard.0.member.name, %error, "could not install nominee as leader");
+                failed.insert(nominee);
+                sleep(if guard.0.ended.is_cancelled() { YIELD_DELAY } else { RETRY_DELAY }).await;
             }
         }
     }
 }
 
 /// Ends a member's leadership on drop.
-struct Tenure(Place, Option<Arc<Leader>>);
+struct LeadershipGuard(MemberHandle, Option<Arc<Leader>>);
 
-impl Drop for Tenure {
+impl Drop for LeadershipGuard {
     fn drop(&mut self) {
-        self.0.over.cancel();
+        self.0.ended.cancel();
         if let Some(leader) = &self.1 {
-            self.0.driver.setup.seat.vacate(&self.0);
+            self.0.driver.setup.leader_slot.vacate(&self.0);
             leader.end();
         }
     }
 }
 
 /// Stops new transactions on a leader and waits briefly for the open ones to finish.
-pub(super) async fn drain(place: &Place) {
-    place.driver.setup.seat.vacate(place);
+pub(super) async fn drain(handle: &MemberHandle) {
+    handle.driver.setup.leader_slot.vacate(handle);
     let began = Instant::now();
-    while place.branches() > 0 && began.elapsed() < DRAIN && !place.over.is_cancelled() {
+    while handle.open_branch_count() > 0 && began.elapsed() < DRAIN_TIMEOUT && !handle.ended.is_cancelled() {
         sleep(Duration::from_millis(2)).await;
     }
 }
 
 /// Reads the in-doubt transactions from the adopted log, and returns the last leader.
 async fn recover(driver: &Driver) -> Result<Option<SiteId>> {
-    let adopted = |state: &State| {
+    let adopted = |state: &DriverState| {
         let from = state.log.adopted_from()?;
         Some((state.members[&from].member.clone(), state.log.progress(from)?.trimmed, state.log.last()))
     };
-    let (member, trimmed, last) = driver.until(adopted).await;
+    let (member, trimmed, last) = driver.wait_until(adopted).await;
     if last == trimmed {
         return Ok(None);
     }
@@ -131,7 +132,7 @@ async fn recover(driver: &Driver) -> Result<Option<SiteId>> {
     while next <= last {
         for batch in member.store.batches(next, last).await? {
             let entries = batch.entries()?;
-            driver.change(|state| entries.iter().for_each(|entry| state.note(batch.index, entry)));
+            driver.update_state(|state| entries.iter().for_each(|entry| state.track_in_doubt(batch.index, entry)));
             next = batch.index + 1;
         }
     }
@@ -140,34 +141,45 @@ async fn recover(driver: &Driver) -> Result<Option<SiteId>> {
 
 /// Returns the next leader: the preferred member if it is eligible, or else the choice of the group's policy. Members
 /// that have already failed come last.
-fn nominee(driver: &Driver, state: &State, favourite: Option<SiteId>, passed: &BTreeSet<SiteId>) -> Option<SiteId> {
-    let patience = driver.setup.options.patience;
-    let is_fit = |member: &SiteId| {
-        state.those(Progress::votes).any(|k| k.member.id() == *member && k.is_well(patience) && state.lag(k) == 0)
+fn choose_nominee(
+    driver: &Driver,
+    state: &DriverState,
+    preferred: Option<SiteId>,
+    failed: &BTreeSet<SiteId>,
+) -> Option<SiteId> {
+    let probe_timeout = driver.setup.options.failure_timeout;
+    let is_eligible = |member: &SiteId| {
+        state
+            .members_where(Progress::votes)
+            .any(|k| k.member.id() == *member && k.is_healthy(probe_timeout) && state.lag(k) == 0)
     };
-    let by_policy = |passed: &BTreeSet<SiteId>| nominate(driver, state, driver.setup.policy, None, passed).0;
-    let favourite =
-        favourite.filter(|member| is_fit(member) && !passed.contains(member) && driver.setup.members.contains(member));
-    favourite.or_else(|| by_policy(passed)).or_else(|| by_policy(&BTreeSet::new()))
+    let by_policy = |failed: &BTreeSet<SiteId>| nominate(driver, state, driver.setup.policy, None, failed).0;
+    let preferred = preferred
+        .filter(|member| is_eligible(member) && !failed.contains(member) && driver.setup.members.contains(member));
+    preferred.or_else(|| by_policy(failed)).or_else(|| by_policy(&BTreeSet::new()))
 }
 
 /// Evaluates an election policy. Returns the nominee and each member's score.
 fn nominate(
     driver: &Driver,
-    state: &State,
+    state: &DriverState,
     policy: Policy,
-    sitting: Option<SiteId>,
-    passed: &BTreeSet<SiteId>,
+    incumbent: Option<SiteId>,
+    failed: &BTreeSet<SiteId>,
 ) -> (Option<SiteId>, Vec<(String, String)>) {
-    let known = driver.setup.listed(state);
+    let known = driver.setup.ordered_members(state);
     // Policies identify candidates by number, so use their positions in the list.
     let number = |member: &SiteId| known.iter().position(|k| k.member.id() == *member).map(|at| NodeId(at as u16 + 1));
     let furthest = known.iter().map(|known| known.applied).max().unwrap_or(0);
-    let candidate = |(known, number): (&&Known, u16)| {
+    let candidate = |(known, number): (&&MemberState, u16)| {
         let votes = state.log.progress(known.member.id()).is_some_and(Progress::votes);
         Candidate {
             node: NodeId(number),
-            state: if votes && known.is_well(driver.setup.options.patience) { Liveness::Alive } else { Liveness::Down },
+            state: if votes && known.is_healthy(driver.setup.options.failure_timeout) {
+                Liveness::Alive
+            } else {
+                Liveness::Down
+            },
             position: Position { epoch: 0, index: furthest.saturating_sub(state.lag(known)) },
             uptime: known.up_since.map_or(Duration::ZERO, |since| since.elapsed()),
             crashes: known.crashes,
@@ -176,31 +188,31 @@ fn nominate(
             load: 0,
         }
     };
-    let nomination = Nomination::of(&Question {
+    let nomination = Nomination::of(&NominationRequest {
         policy,
         candidates: &known.iter().zip(1..).map(candidate).collect::<Vec<_>>(),
-        sitting: sitting.as_ref().and_then(number),
-        without: &passed.iter().filter_map(number).collect(),
+        incumbent: incumbent.as_ref().and_then(number),
+        excluded: &failed.iter().filter_map(number).collect(),
         // The driver replicates the log whichever member leads, so the choice affects only the leader's own latency.
         quorum: 1,
         random: rand::random(),
         timeouts: (Duration::from_millis(150), Duration::from_millis(300)),
-        margin: MARGIN,
+        margin: SEER_MARGIN_PERCENT,
     });
     let scores =
         known.iter().zip(&nomination.candidates).map(|(k, scored)| (k.member.name.clone(), scored.score.to_string()));
     (nomination.nominee().map(|NodeId(number)| known[usize::from(number) - 1].member.id()), scores.collect())
 }
 
-async fn take_office(place: &Place) -> Result<Leader> {
-    let Place { driver, member, .. } = place;
-    let opening = place.ask(driver.barrier()).await?;
-    place.ask(abort_left(driver, member)).await?;
-    place.ask(driver.applied(member.id(), opening)).await?;
-    let in_doubt = driver.look(|state| state.in_doubt.clone());
+async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
+    let MemberHandle { driver, member, .. } = handle;
+    let opening = handle.call(driver.barrier()).await?;
+    handle.call(abort_leftover_prepared(driver, member)).await?;
+    handle.call(driver.wait_for_apply(member.id(), opening)).await?;
+    let in_doubt = driver.with_state(|state| state.in_doubt.clone());
     let inherited = in_doubt.keys().cloned().collect();
     let leader = Leader {
-        place: place.clone(),
+        handle: handle.clone(),
         since: wall_clock(),
         in_flight: Arc::default(),
         prepared: Default::default(),
@@ -208,15 +220,15 @@ async fn take_office(place: &Place) -> Result<Leader> {
     };
     for (name, (_, work)) in in_doubt {
         let options = BranchOptions::default();
-        let branch = place.begin(options).await?;
-        let again = async {
-            let mut copies = Copies::read(member, &*member.store.read().await?).await?;
+        let branch = handle.begin(options).await?;
+        let replayed = async {
+            let mut copies = MemberReplicas::read(member, &*member.store.begin_read_only().await?).await?;
             let mut replay = Replay::new(member, &*branch, &mut copies);
             replay.ops(&work.ops).await?;
             replay.flush().await?;
             replay.locks(&work.locks).await
         };
-        place.ask(again).await?;
+        handle.call(replayed).await?;
         let staged = leader.stage(branch, work, options).await?;
         leader.prepared.lock().insert(name, Arc::new(Some(staged).into()));
     }
@@ -227,22 +239,23 @@ async fn take_office(place: &Place) -> Result<Leader> {
 pub(super) async fn elect(
     leader: &Leader,
     policy: Option<&str>,
-    wanted: &watch::Sender<Option<SiteId>>,
+    requested: &watch::Sender<Option<SiteId>>,
 ) -> Result<GroupElection> {
-    let Place { driver, member, over, .. } = &leader.place;
+    let MemberHandle { driver, member, ended, .. } = &leader.handle;
     let unknown = |error| Error::new(ErrorKind::InvalidParameterValue, format!("{error}"));
     let policy = policy.map(str::parse::<Policy>).transpose().map_err(unknown)?.unwrap_or(driver.setup.policy);
     // The `raft` policy would always keep the current leader, but the caller has asked for an election.
-    let sitting = (policy != Policy::Raft).then(|| member.id());
-    let (nominee, candidates) = driver.look(|state| nominate(driver, state, policy, sitting, &BTreeSet::new()));
-    let has_quorum = driver.look(|state| state.log.has_quorum());
-    let nominee =
-        nominee.filter(|_| has_quorum).ok_or_else(|| driver.unavailable(driver.look(super::status::too_few)))?;
+    let incumbent = (policy != Policy::Raft).then(|| member.id());
+    let (nominee, candidates) = driver.with_state(|state| nominate(driver, state, policy, incumbent, &BTreeSet::new()));
+    let has_quorum = driver.with_state(|state| state.log.has_quorum());
+    let nominee = nominee
+        .filter(|_| has_quorum)
+        .ok_or_else(|| driver.unavailable(driver.with_state(super::status::describe_missing_quorum)))?;
     if nominee != member.id() {
-        wanted.send_replace(Some(nominee));
-        over.cancelled().await;
+        requested.send_replace(Some(nominee));
+        ended.cancelled().await;
     }
-    let now = driver.setup.seat.leader().await.ok_or_else(|| driver.unavailable("no leader was elected"))?;
-    let (before, leader) = (Some(member.name.clone()), now.place.member.name.clone());
-    Ok(GroupElection { policy: policy.to_string(), before, leader, candidates })
+    let now = driver.setup.leader_slot.leader().await.ok_or_else(|| driver.unavailable("no leader was elected"))?;
+    let (previous, leader) = (Some(member.name.clone()), now.handle.member.name.clone());
+    Ok(GroupElection { policy: policy.to_string(), before: previous, leader, candidates })
 }

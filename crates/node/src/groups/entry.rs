@@ -28,13 +28,13 @@ pub(super) struct Header {
     /// Every transaction that is still in doubt after this batch was prepared after this index.
     pub(super) checkpoint: Index,
     /// True if the batch's only entry contains DDL, which some servers run outside transactions.
-    pub(super) defines: bool,
+    pub(super) has_ddl: bool,
 }
 
 /// A commit marker: a row that a transaction writes on the leader before it is logged. The row exists if and only if
 /// the transaction has committed there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Mark {
+pub(super) struct CommitMarker {
     pub(super) epoch: Epoch,
     pub(super) number: u64,
 }
@@ -43,16 +43,16 @@ pub(super) struct Mark {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Entry {
     /// Commits a transaction that ran on member `at`.
-    Commit { mark: Mark, at: SiteId, ops: Arc<Vec<Op>>, resolves: Option<PreparedName> },
+    Commit { mark: CommitMarker, at: SiteId, ops: Arc<Vec<Op>>, resolves: Option<PreparedName> },
     /// Prepares a transaction.
-    Prepare(PreparedName, Arc<Work>),
+    Prepare(PreparedName, Arc<TransactionWork>),
     /// Rolls back a prepared transaction.
     Abort(PreparedName),
 }
 
 /// The operations and locks that a new leader needs to recreate a transaction.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Work {
+pub(super) struct TransactionWork {
     pub(super) ops: Arc<Vec<Op>>,
     pub(super) locks: Vec<Lock>,
     pub(super) footprint: Footprint,
@@ -94,7 +94,7 @@ pub(super) enum Lock {
 
 impl Entry {
     /// Returns true if applying the entry runs DDL.
-    pub(super) fn defines(&self) -> bool {
+    pub(super) fn has_ddl(&self) -> bool {
         matches!(self, Entry::Commit { ops, .. } if ops.iter().any(|op| !matches!(op, Op::Write(..))))
     }
 }
@@ -105,22 +105,22 @@ impl Image {
     pub(super) fn of(table: &Table, changes: &[RowChange]) -> Vec<Image> {
         let key = table.key_positions();
         let deleted = |row: &Row| Image::Delete(key.iter().map(|at| row[*at].clone()).collect());
-        let (mut gone, mut come) = (vec![], vec![]);
+        let (mut removed, mut added) = (vec![], vec![]);
         for change in changes {
             match change {
-                RowChange::Insert(new) => come.push(Image::Insert(new.clone())),
-                RowChange::Delete(old) => gone.push(deleted(old)),
+                RowChange::Insert(new) => added.push(Image::Insert(new.clone())),
+                RowChange::Delete(old) => removed.push(deleted(old)),
                 RowChange::Update { old, new } if key.iter().all(|at| old[*at].matches(&new[*at])) => {
-                    come.push(Image::Replace(new.clone()));
+                    added.push(Image::Replace(new.clone()));
                 }
                 RowChange::Update { old, new } => {
-                    gone.push(deleted(old));
-                    come.push(Image::Insert(new.clone()));
+                    removed.push(deleted(old));
+                    added.push(Image::Insert(new.clone()));
                 }
             }
         }
-        gone.append(&mut come);
-        gone
+        removed.append(&mut added);
+        removed
     }
 
     /// Returns the size in memory, in bytes.
@@ -146,53 +146,53 @@ impl Batch {
     }
 
     pub(super) fn header(&self) -> Result<Header> {
-        Ok(take(versioned(&self.body)?)?.0)
+        Ok(decode_prefix(strip_version(&self.body)?)?.0)
     }
 
     pub(super) fn entries(&self) -> Result<Vec<Entry>> {
-        let (_, mut rest) = take::<Header>(versioned(&self.body)?)?;
+        let (_, mut rest) = decode_prefix::<Header>(strip_version(&self.body)?)?;
         let mut entries = vec![];
         while !rest.is_empty() {
-            let (entry, behind) = take(rest)?;
+            let (entry, remainder) = decode_prefix(rest)?;
             entries.push(entry);
-            rest = behind;
+            rest = remainder;
         }
         Ok(entries)
     }
 }
 
 /// Appends the encoding of `value` to `to`.
-pub(super) fn write(value: &impl Serialize, to: Vec<u8>) -> Result<Vec<u8>> {
+pub(super) fn encode_into(value: &impl Serialize, to: Vec<u8>) -> Result<Vec<u8>> {
     postcard::to_extend(value, to).map_err(|error| Error::internal(format!("could not encode log entry: {error}")))
 }
 
 /// Encodes a value for storage on a member.
 pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
-    write(value, vec![FORMAT])
+    encode_into(value, vec![FORMAT])
 }
 
 /// Decodes a value stored on a member.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
-    Ok(take(versioned(bytes)?)?.0)
+    Ok(decode_prefix(strip_version(bytes)?)?.0)
 }
 
-fn versioned(bytes: &[u8]) -> Result<&[u8]> {
+fn strip_version(bytes: &[u8]) -> Result<&[u8]> {
     match bytes.split_first() {
         Some((&FORMAT, rest)) => Ok(rest),
         Some((format, _)) => Err(Error::unsupported(format!(
             "the log of a replica group has format {format}, but this version of Atoll supports only format {FORMAT}"
         ))
         .hint("Start the version of Atoll that wrote it, or a newer one.")),
-        None => Err(damaged("a record is empty")),
+        None => Err(corruption_error("a record is empty")),
     }
 }
 
-fn take<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8])> {
-    postcard::take_from_bytes(bytes).map_err(damaged)
+fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8])> {
+    postcard::take_from_bytes(bytes).map_err(corruption_error)
 }
 
 /// Returns the error for member data that is inconsistent with the log.
-pub(super) fn damaged(why: impl std::fmt::Display) -> Error {
+pub(super) fn corruption_error(why: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::DataCorrupted, format!("a member's data is inconsistent with the log: {why}"))
 }
 
@@ -202,7 +202,7 @@ mod tests {
 
     /// Members store these bytes. New variants must be appended, and existing ones must not change.
     #[test]
-    fn what_was_once_logged_is_logged_in_the_same_way() -> Result<()> {
+    fn log_encoding_is_stable() -> Result<()> {
         let (fragment, name) = (FragmentId(300), PreparedName::new("atoll_1")?);
         let row = || vec![Value::Int4(7), Value::Text("a".into())];
         let ops = Arc::new(vec![
@@ -217,20 +217,25 @@ mod tests {
             Lock::Value(fragment, Some(IndexId(1)), vec![Value::Bool(true)], LockMode::Shared),
         ];
         let entries = [
-            Entry::Prepare(name.clone(), Arc::new(Work { locks, ..Work::default() })),
-            Entry::Commit { mark: Mark { epoch: 5, number: 6 }, at: SiteId(9), ops, resolves: Some(name.clone()) },
+            Entry::Prepare(name.clone(), Arc::new(TransactionWork { locks, ..TransactionWork::default() })),
+            Entry::Commit {
+                mark: CommitMarker { epoch: 5, number: 6 },
+                at: SiteId(9),
+                ops,
+                resolves: Some(name.clone()),
+            },
             Entry::Abort(name),
         ];
-        let written = entries.iter().map(|entry| write(entry, vec![])).collect::<Result<Vec<_>>>()?;
-        let header = Header { epoch: 5, leader: Some(SiteId(9)), checkpoint: 3, defines: true };
+        let written = entries.iter().map(|entry| encode_into(entry, vec![])).collect::<Result<Vec<_>>>()?;
+        let header = Header { epoch: 5, leader: Some(SiteId(9)), checkpoint: 3, has_ddl: true };
         let batch = Batch::new(4, &header, written.iter().map(Vec::as_slice))?;
         let hex: String = batch.body.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, include_str!("entry.hex").trim_end());
         assert_eq!(batch.header()?, header);
         assert_eq!(format!("{:?}", batch.entries()?), format!("{entries:?}"));
 
-        let cut = Batch { index: 4, body: batch.body.slice(..batch.body.len() - 1) };
-        assert_eq!(cut.entries().map(drop).map_err(|error| error.kind()), Err(ErrorKind::DataCorrupted));
+        let truncated = Batch { index: 4, body: batch.body.slice(..batch.body.len() - 1) };
+        assert_eq!(truncated.entries().map(drop).map_err(|error| error.kind()), Err(ErrorKind::DataCorrupted));
         let later = Batch { index: 4, body: vec![FORMAT + 1].into() };
         assert_eq!(later.header().map_err(|error| error.kind()), Err(ErrorKind::NotSupported));
         Ok(())

@@ -27,7 +27,7 @@ impl Epochs {
         *last
     }
 
-    pub(super) fn note_sealed(&self, member: SiteId) {
+    pub(super) fn record_sealed(&self, member: SiteId) {
         self.sealed.lock().insert(member);
     }
 
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_earlier_process_is_overtaken_and_a_later_one_is_not() {
+    fn overtakes_earlier_process_but_not_later_one() {
         let (epochs, member) = (Epochs::default(), SiteId(1));
         let first = epochs.next(3);
         assert_eq!((first >> 32, epochs.next(3)), (3, first + 1));
@@ -60,7 +60,7 @@ mod tests {
         epochs.overtake(member, (7 << 32) | 5);
         assert_eq!(epochs.next(3) >> 32, 8);
 
-        epochs.note_sealed(member);
+        epochs.record_sealed(member);
         epochs.overtake(member, 9 << 32);
         assert_eq!(epochs.next(3) >> 32, 8);
     }

@@ -75,28 +75,28 @@ impl Footprint {
 
 /// The footprints of the commits in flight on a leader.
 #[derive(Default)]
-pub(super) struct InFlight {
+pub(super) struct InFlightCommits {
     /// The number of shared and exclusive holders of each hash. A commit may list a hash more than once.
     holders: Mutex<HashMap<u64, [u32; 2]>>,
-    left: Notify,
+    released: Notify,
 }
 
 /// Keeps a commit's footprint registered until it is dropped.
-pub(super) struct Flight(Arc<InFlight>, Footprint);
+pub(super) struct InFlightGuard(Arc<InFlightCommits>, Footprint);
 
-impl InFlight {
+impl InFlightCommits {
     /// Waits until no conflicting commit is in flight, and registers `footprint`.
-    pub(super) async fn enter(self: &Arc<Self>, footprint: Footprint) -> Flight {
+    pub(super) async fn register(self: &Arc<Self>, footprint: Footprint) -> InFlightGuard {
         loop {
-            let left = self.left.notified();
-            if self.try_enter(&footprint) {
-                return Flight(self.clone(), footprint);
+            let released = self.released.notified();
+            if self.try_register(&footprint) {
+                return InFlightGuard(self.clone(), footprint);
             }
-            left.await;
+            released.await;
         }
     }
 
-    fn try_enter(&self, footprint: &Footprint) -> bool {
+    fn try_register(&self, footprint: &Footprint) -> bool {
         let mut holders = self.holders.lock();
         let conflicts = |(hash, mode): &(u64, LockMode)| {
             holders.get(hash).is_some_and(|[_, exclusive]| *exclusive > 0 || *mode == LockMode::Exclusive)
@@ -111,7 +111,7 @@ impl InFlight {
     }
 }
 
-impl Drop for Flight {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         let mut holders = self.0.holders.lock();
         for (hash, mode) in &self.1.0 {
@@ -122,7 +122,7 @@ impl Drop for Flight {
             }
         }
         drop(holders);
-        self.0.left.notify_waiters();
+        self.0.released.notify_waiters();
     }
 }
 
@@ -132,19 +132,19 @@ mod tests {
     use futures::FutureExt as _;
 
     #[test]
-    fn who_conflicts_waits_until_the_other_has_left() {
+    fn conflicting_commit_waits_for_earlier_one() {
         let (shared, exclusive) = (LockMode::Shared, LockMode::Exclusive);
-        let all = Arc::new(InFlight::default());
-        let enter = |hashes: &[(u64, LockMode)]| all.enter(Footprint(hashes.to_vec()));
+        let all = Arc::new(InFlightCommits::default());
+        let enter = |hashes: &[(u64, LockMode)]| all.register(Footprint(hashes.to_vec()));
         let first = enter(&[(1, shared), (2, shared), (2, exclusive)]).now_or_never();
-        let beside = enter(&[(1, shared), (3, exclusive)]).now_or_never();
-        assert!(first.is_some() && beside.is_some());
+        let compatible = enter(&[(1, shared), (3, exclusive)]).now_or_never();
+        assert!(first.is_some() && compatible.is_some());
 
         let (mut reader, mut writer) = (enter(&[(2, shared)]).boxed(), enter(&[(1, exclusive)]).boxed());
         assert!((&mut reader).now_or_never().is_none() && (&mut writer).now_or_never().is_none());
         drop(first);
         assert!(reader.now_or_never().is_some() && (&mut writer).now_or_never().is_none());
-        drop(beside);
+        drop(compatible);
         assert!(writer.now_or_never().is_some());
         assert!(all.holders.lock().is_empty());
     }

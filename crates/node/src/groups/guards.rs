@@ -4,43 +4,43 @@
 //! to.
 
 use super::MemberSites;
-use super::check::PATIENCE;
+use super::check::CATCH_UP_TIMEOUT;
 use super::member::Member;
-use super::store::shared_with;
+use super::store::shared_location_error;
 use crate::persist::Purge;
 use atoll_model::{Catalog, ClusterId, Error, ErrorKind, FragmentId, Result, Site as Definition, SiteId};
 use atoll_ports::site::Replica;
-use atoll_protocol::group::{Rule, Standing};
+use atoll_protocol::group::{MemberRole, QuorumConfig};
 use futures::future::{join_all, try_join_all};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::timeout;
 
 /// A group definition in an uncommitted catalog.
-pub(crate) struct Draft<'a> {
+pub(crate) struct GroupDraft<'a> {
     pub(crate) sites: &'a dyn MemberSites,
     pub(crate) cluster: ClusterId,
     pub(crate) catalog: &'a Catalog,
     pub(crate) group: &'a Definition,
     /// All replicas that exist on sites, including those waiting to be purged.
-    pub(crate) kept: BTreeSet<Purge>,
+    pub(crate) stored_replicas: BTreeSet<Purge>,
 }
 
-impl Draft<'_> {
+impl GroupDraft<'_> {
     /// Checks that enough members are reachable for the next driver to start under the current quorum rule.
     ///
     /// # Errors
     /// `NotInPrerequisiteState` if too few members respond.
-    pub(crate) async fn check_quorum(&self, rule: &Rule) -> Result<()> {
+    pub(crate) async fn check_quorum(&self, rule: &QuorumConfig) -> Result<()> {
         let members = self.open(&rule.members)?;
-        let answers = join_all(members.iter().map(|member| timeout(PATIENCE, member.store.exists()))).await;
-        let there = answers.iter().filter(|answer| matches!(answer, Ok(Ok(true)))).count();
+        let responses = join_all(members.iter().map(|member| timeout(CATCH_UP_TIMEOUT, member.store.exists()))).await;
+        let reachable = responses.iter().filter(|response| matches!(response, Ok(Ok(true)))).count();
         let (group, needed) = (&self.group.name, rule.seal_quorum().max(rule.commit_quorum()));
-        if there >= needed {
+        if reachable >= needed {
             return Ok(());
         }
         let message = format!(
-            "changing replica group \"{group}\" requires {needed} reachable members, but only {there} responded"
+            "changing replica group \"{group}\" requires {needed} reachable members, but only {reachable} responded"
         );
         Err(Error::new(ErrorKind::NotInPrerequisiteState, message).hint("Start the unavailable members first."))
     }
@@ -49,15 +49,15 @@ impl Draft<'_> {
     ///
     /// # Errors
     /// The first problem found with one of the sites.
-    pub(crate) async fn check_new(&self, members: &BTreeSet<SiteId>) -> Result<()> {
+    pub(crate) async fn check_new_members(&self, members: &BTreeSet<SiteId>) -> Result<()> {
         let members = self.open(members)?;
         try_join_all(members.iter().map(|member| member.site.check_member())).await?;
         let mut blank = vec![];
         for member in &members {
-            let has_log = self.check_copies(member).await.map_err(|error| member.blame(&error))?;
+            let has_log = self.check_replicas(member).await.map_err(|error| member.annotate_error(&error))?;
             blank.extend((!has_log).then_some(&**member));
         }
-        let tried = try_logs(&blank).await;
+        let tried = check_distinct_databases(&blank).await;
         // Some servers keep a table that a rolled-back transaction created. If this purge fails, the next table with
         // that name replaces it.
         join_all(blank.iter().map(|member| member.store.purge())).await;
@@ -75,18 +75,20 @@ impl Draft<'_> {
 
     /// Checks that the member can store the group's replicas and does not already store any of them for another site.
     /// Returns true if it has a log for the group.
-    async fn check_copies(&self, member: &Member) -> Result<bool> {
+    async fn check_replicas(&self, member: &Member) -> Result<bool> {
         let (catalog, group) = (self.catalog, self.group.id);
-        let is_other = |site: &SiteId| *site != group && catalog.stored_at(*site).contains(&member.id());
+        let is_other = |site: &SiteId| *site != group && catalog.storage_sites(*site).contains(&member.id());
         let mut own: BTreeSet<FragmentId> =
-            self.kept.iter().filter(|(site, _)| *site == group).map(|(_, f)| *f).collect();
+            self.stored_replicas.iter().filter(|(site, _)| *site == group).map(|(_, f)| *f).collect();
         let has_log = member.store.exists().await?;
         if has_log {
             // A former member is emptied of the fragments that it stored for the group.
-            own.extend(member.store.definitions(&*member.store.read().await?).await?.into_iter().map(|(f, _)| f));
+            own.extend(
+                member.store.definitions(&*member.store.begin_read_only().await?).await?.into_iter().map(|(f, _)| f),
+            );
         }
         // A site stores a fragment under its ID, whichever group it belongs to.
-        if self.kept.iter().any(|(site, fragment)| own.contains(fragment) && is_other(site)) {
+        if self.stored_replicas.iter().any(|(site, fragment)| own.contains(fragment) && is_other(site)) {
             let error = Error::new(
                 ErrorKind::ObjectInUse,
                 "site already stores another replica of one of the group's fragments",
@@ -97,12 +99,14 @@ impl Draft<'_> {
         let all: Vec<_> = all.filter(|(_, fragment)| !fragment.adopted.is_empty()).collect();
         for (table, fragment) in &all {
             let Some(name) = fragment.adopted.get(&group) else { continue };
-            if all.iter().any(|(_, other)| other.adopted.iter().any(|(site, theirs)| theirs == name && is_other(site)))
+            if all
+                .iter()
+                .any(|(_, other)| other.adopted.iter().any(|(site, other_name)| other_name == name && is_other(site)))
             {
                 return Err(Error::new(ErrorKind::ObjectInUse, format!("table {name} is already adopted")));
             }
             member
-                .inspect(&member.copy(&Replica { site: group, fragment: fragment.id, table: Arc::clone(table) }))
+                .inspect(&member.replica(&Replica { site: group, fragment: fragment.id, table: Arc::clone(table) }))
                 .await?;
         }
         Ok(has_log)
@@ -111,12 +115,12 @@ impl Draft<'_> {
 
 /// Creates a log on each member without committing. All transactions stay open, so two members that are the same
 /// database conflict.
-async fn try_logs(members: &[&Member]) -> Result<()> {
+async fn check_distinct_databases(members: &[&Member]) -> Result<()> {
     let mut open = vec![];
     for member in members {
-        open.push(member.store.create(0, Standing::Blank).await.map_err(|error| match error.kind() {
-            ErrorKind::LockTimeout => member.blame(&shared_with("another member")),
-            _ => member.blame(&error),
+        open.push(member.store.create(0, MemberRole::Blank).await.map_err(|error| match error.kind() {
+            ErrorKind::LockTimeout => member.annotate_error(&shared_location_error("another member")),
+            _ => member.annotate_error(&error),
         })?);
     }
     Ok(())

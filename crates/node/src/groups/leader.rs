@@ -3,9 +3,9 @@
 //! Invariant: once a leadership ends, none of its transactions can read or log anything. Its branches are rolled back,
 //! because they would block the member from applying the log.
 
-use super::commit::Staged;
+use super::commit::StagedCommit;
 use super::driver::Driver;
-use super::footprint::InFlight;
+use super::footprint::InFlightCommits;
 use super::member::Member;
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, PreparedName};
@@ -20,90 +20,90 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 /// Time for which callers wait while a group has no leader. After that they fail immediately.
-const VACANCY: Duration = Duration::from_secs(10);
+const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Interval between checks for whether the leader's site is reachable again.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Interval between scans for orphaned prepared branches.
-const SWEEP: Duration = Duration::from_secs(5);
+const ORPHAN_SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A prepared transaction. The lock is held while it is being prepared or finished.
-pub(super) type Slot = Arc<tokio::sync::Mutex<Option<Staged>>>;
+pub(super) type PreparedSlot = Arc<tokio::sync::Mutex<Option<StagedCommit>>>;
 
 /// The member that currently runs a group's transactions.
 pub(super) struct Leader {
-    pub(super) place: Place,
+    pub(super) handle: MemberHandle,
     /// Time at which the leader started serving, in microseconds since the Unix epoch.
     pub(super) since: i64,
-    pub(super) in_flight: Arc<InFlight>,
-    pub(super) prepared: Mutex<HashMap<PreparedName, Slot>>,
+    pub(super) in_flight: Arc<InFlightCommits>,
+    pub(super) prepared: Mutex<HashMap<PreparedName, PreparedSlot>>,
     /// The prepared transactions that were inherited from an earlier leader.
     pub(super) inherited: Vec<PreparedName>,
 }
 
 /// A handle for running branches on a member, valid until the member loses its role.
 #[derive(Clone)]
-pub(super) struct Place {
+pub(super) struct MemberHandle {
     pub(super) driver: Arc<Driver>,
     pub(super) member: Arc<Member>,
-    pub(super) over: CancellationToken,
-    open: Arc<Branches>,
+    pub(super) ended: CancellationToken,
+    open: Arc<OpenBranches>,
 }
 
 #[derive(Default)]
-struct Branches {
-    numbers: AtomicU64,
+struct OpenBranches {
+    next_number: AtomicU64,
     open: Mutex<HashMap<u64, Arc<dyn Branch>>>,
     /// Names under which branches are prepared, or about to be prepared, on the member.
-    names: Mutex<HashSet<PreparedName>>,
+    prepared_names: Mutex<HashSet<PreparedName>>,
 }
 
 /// A branch on a member that is rolled back on drop.
-pub(super) struct Open {
+pub(super) struct BranchGuard {
     branch: Arc<dyn Branch>,
-    among: Arc<Branches>,
+    registry: Arc<OpenBranches>,
     number: u64,
 }
 
-impl Place {
-    pub(super) fn new(driver: Arc<Driver>, member: Arc<Member>, over: CancellationToken) -> Place {
-        Place { driver, member, over, open: Arc::default() }
+impl MemberHandle {
+    pub(super) fn new(driver: Arc<Driver>, member: Arc<Member>, ended: CancellationToken) -> MemberHandle {
+        MemberHandle { driver, member, ended, open: Arc::default() }
     }
 
     /// Begins a branch.
-    pub(super) async fn begin(&self, options: BranchOptions) -> Result<Open> {
+    pub(super) async fn begin(&self, options: BranchOptions) -> Result<BranchGuard> {
         // The log restores a commit that a crash undoes. A remote server must still commit synchronously, because the
         // driver might not notice its restart before the next read.
         let synchronous_commit = !self.driver.setup.is_local(self.member.id());
-        let branch = self.ask(self.member.site.begin(BranchOptions { synchronous_commit, ..options })).await?;
-        let number = self.open.numbers.fetch_add(1, Ordering::Relaxed);
+        let branch = self.call(self.member.site.begin(BranchOptions { synchronous_commit, ..options })).await?;
+        let number = self.open.next_number.fetch_add(1, Ordering::Relaxed);
         self.open.open.lock().insert(number, branch.clone());
-        let open = Open { branch, among: self.open.clone(), number };
+        let open = BranchGuard { branch, registry: self.open.clone(), number };
         self.check(Ok(open))
     }
 
     /// Awaits a call to the member. Fails if the member loses its role before the call returns.
-    pub(super) async fn ask<T>(&self, answer: impl Future<Output = Result<T>>) -> Result<T> {
-        self.check(self.over.run_until_cancelled(answer).await.unwrap_or_else(|| Err(self.driver.leader_lost())))
+    pub(super) async fn call<T>(&self, result: impl Future<Output = Result<T>>) -> Result<T> {
+        self.check(self.ended.run_until_cancelled(result).await.unwrap_or_else(|| Err(self.driver.leader_lost())))
     }
 
     /// Returns `result`, unless the member has lost its role. An unavailable member is reported as a leader change,
     /// because the group may still be available.
-    pub(super) fn check<T>(&self, answer: Result<T>) -> Result<T> {
-        match answer {
-            _ if self.over.is_cancelled() => Err(self.driver.leader_lost()),
+    pub(super) fn check<T>(&self, result: Result<T>) -> Result<T> {
+        match result {
+            _ if self.ended.is_cancelled() => Err(self.driver.leader_lost()),
             Err(error) if error.kind() == ErrorKind::SiteUnavailable => {
                 self.member.suspected.notify_one();
                 Err(self.driver.leader_lost().detail(error.message()))
             }
-            answer => answer,
+            result => result,
         }
     }
 
     /// Registers or unregisters the name of a branch that is prepared, or about to be prepared, on the member.
     pub(super) fn claim(&self, name: &PreparedName, is_claimed: bool) {
-        let mut names = self.open.names.lock();
+        let mut names = self.open.prepared_names.lock();
         if is_claimed {
             names.insert(name.clone())
         } else {
@@ -114,12 +114,12 @@ impl Place {
     /// Periodically rolls back orphaned prepared branches on the member. A prepare can complete after its caller has
     /// abandoned it. Never returns.
     pub(super) async fn abort_orphans(&self) {
-        let (site, prefix) = (&self.member.site, self.member.prefix());
+        let (site, prefix) = (&self.member.site, self.member.prepared_name_prefix());
         loop {
-            sleep(SWEEP).await;
+            sleep(ORPHAN_SWEEP_INTERVAL).await;
             // Failures are retried in the next round, and the probe detects a failed member.
             let mut names = site.in_doubt().await.unwrap_or_default();
-            names.retain(|name| name.as_str().starts_with(&prefix) && !self.open.names.lock().contains(name));
+            names.retain(|name| name.as_str().starts_with(&prefix) && !self.open.prepared_names.lock().contains(name));
             for name in names {
                 let _ = site.finish(&name, false).await;
             }
@@ -127,15 +127,15 @@ impl Place {
     }
 
     /// Returns the number of open branches.
-    pub(super) fn branches(&self) -> usize {
+    pub(super) fn open_branch_count(&self) -> usize {
         self.open.open.lock().len()
     }
 
     /// Ends the leadership because of `error`.
     pub(super) fn depose(&self, error: &Error) {
-        if !self.over.is_cancelled() {
+        if !self.ended.is_cancelled() {
             tracing::warn!(group = self.driver.name(), member = self.member.name, %error, "deposed a leader");
-            self.over.cancel();
+            self.ended.cancel();
             self.member.suspected.notify_one();
         }
     }
@@ -144,21 +144,21 @@ impl Place {
 impl Leader {
     /// Ends the leadership and rolls back its open branches.
     pub(super) fn end(&self) {
-        self.place.over.cancel();
-        let open = std::mem::take(&mut *self.place.open.open.lock());
+        self.handle.ended.cancel();
+        let open = std::mem::take(&mut *self.handle.open.open.lock());
         open.values().for_each(|branch| branch.rollback());
         drop(std::mem::take(&mut *self.prepared.lock()));
     }
 }
 
-impl Open {
+impl BranchGuard {
     /// Returns the branch. It is usable only while `self` is alive.
     pub(super) fn shared(&self) -> Arc<dyn Branch> {
         self.branch.clone()
     }
 }
 
-impl Deref for Open {
+impl Deref for BranchGuard {
     type Target = dyn Branch;
 
     fn deref(&self) -> &Self::Target {
@@ -166,18 +166,18 @@ impl Deref for Open {
     }
 }
 
-impl Drop for Open {
+impl Drop for BranchGuard {
     fn drop(&mut self) {
-        self.among.open.lock().remove(&self.number);
+        self.registry.open.lock().remove(&self.number);
         self.branch.rollback();
     }
 }
 
 /// Holds a group's current leader, across driver restarts.
-pub(super) struct Seat(watch::Sender<Occupancy>);
+pub(super) struct LeaderSlot(watch::Sender<LeaderStatus>);
 
 #[derive(Clone, Default)]
-pub(super) struct Occupancy {
+pub(super) struct LeaderStatus {
     /// The most recent leader, whose leadership may have ended.
     pub(super) leader: Option<Arc<Leader>>,
     /// Time since which no leader has accepted new transactions. `None` if one does, or if the group has not started.
@@ -186,55 +186,56 @@ pub(super) struct Occupancy {
     pub(super) elections: u64,
 }
 
-impl Occupancy {
+impl LeaderStatus {
     /// Returns the leader that accepts new transactions.
     pub(super) fn serving(&self) -> Option<&Arc<Leader>> {
-        self.leader.as_ref().filter(|leader| self.vacant_since.is_none() && !leader.place.over.is_cancelled())
+        self.leader.as_ref().filter(|leader| self.vacant_since.is_none() && !leader.handle.ended.is_cancelled())
     }
 }
 
-impl Seat {
-    pub(super) fn new() -> Seat {
-        Seat(watch::Sender::default())
+impl LeaderSlot {
+    pub(super) fn new() -> LeaderSlot {
+        LeaderSlot(watch::Sender::default())
     }
 
-    pub(super) fn now(&self) -> Occupancy {
+    pub(super) fn status(&self) -> LeaderStatus {
         self.0.borrow().clone()
     }
 
     /// Installs a leader, unless its leadership has already ended. In that case its driver may already have been
     /// replaced.
-    pub(super) fn take(&self, leader: Arc<Leader>) {
-        self.0.send_modify(|now| {
-            if !leader.place.over.is_cancelled() {
-                *now = Occupancy { leader: Some(leader), vacant_since: None, elections: now.elections + 1 };
+    pub(super) fn install(&self, leader: Arc<Leader>) {
+        self.0.send_modify(|status| {
+            if !leader.handle.ended.is_cancelled() {
+                *status = LeaderStatus { leader: Some(leader), vacant_since: None, elections: status.elections + 1 };
             }
         });
     }
 
     /// Makes transactions wait for the first leader.
-    pub(super) fn expect(&self) {
-        self.0.send_modify(|now| now.vacant_since = Some(Instant::now()));
+    pub(super) fn expect_leader(&self) {
+        self.0.send_modify(|status| status.vacant_since = Some(Instant::now()));
     }
 
     /// Makes new transactions wait for the next leader, if `handle` belongs to the current one.
-    pub(super) fn vacate(&self, place: &Place) {
-        self.0.send_modify(|now| {
-            if now.leader.as_ref().is_some_and(|leader| Arc::ptr_eq(&leader.place.open, &place.open)) {
-                now.vacant_since.get_or_insert_with(Instant::now);
+    pub(super) fn vacate(&self, handle: &MemberHandle) {
+        self.0.send_modify(|status| {
+            if status.leader.as_ref().is_some_and(|leader| Arc::ptr_eq(&leader.handle.open, &handle.open)) {
+                status.vacant_since.get_or_insert_with(Instant::now);
             }
         });
     }
 
     /// Releases the last leader, which breaks the reference cycle through its driver.
     pub(super) fn clear(&self) {
-        self.0.send_replace(Occupancy::default());
+        self.0.send_replace(LeaderStatus::default());
     }
 
     /// Returns true if `member` is the leader, so that transactions may be running on it.
-    pub(super) fn is_taken_by(&self, member: SiteId) -> bool {
-        let is_it = |leader: &Arc<Leader>| leader.place.member.id() == member && !leader.place.over.is_cancelled();
-        self.0.borrow().leader.as_ref().is_some_and(is_it)
+    pub(super) fn is_led_by(&self, member: SiteId) -> bool {
+        let is_member =
+            |leader: &Arc<Leader>| leader.handle.member.id() == member && !leader.handle.ended.is_cancelled();
+        self.0.borrow().leader.as_ref().is_some_and(is_member)
     }
 
     /// Returns true if no leader accepts new transactions now.
@@ -245,37 +246,37 @@ impl Seat {
     /// Returns true if callers should not wait for a leader, because the group has not started or the wait has timed
     /// out.
     pub(super) fn is_abandoned(&self) -> bool {
-        let now = self.0.borrow();
-        now.vacant_since.map_or(now.leader.is_none(), |since| since.elapsed() >= VACANCY)
+        let status = self.0.borrow();
+        status.vacant_since.map_or(status.leader.is_none(), |since| since.elapsed() >= LEADER_WAIT_TIMEOUT)
     }
 
     /// Returns the leader, waiting a limited time for one if necessary.
     pub(super) async fn leader(&self) -> Option<Arc<Leader>> {
-        let leader = self.taken().await?;
-        let Place { driver, member, over, .. } = &leader.place;
+        let leader = self.wait_for_serving().await?;
+        let MemberHandle { driver, member, ended, .. } = &leader.handle;
         if !member.site.is_down() {
             return Some(leader);
         }
         // Any request would fail immediately, so wait for the probe's verdict, which can take as long as the group's
         // timeout.
         member.suspected.notify_one();
-        let deadline = Instant::now() + 2 * driver.setup.options.patience;
-        while member.site.is_down() && !over.is_cancelled() && Instant::now() < deadline {
-            sleep(LOOK).await;
+        let deadline = Instant::now() + 2 * driver.setup.options.failure_timeout;
+        while member.site.is_down() && !ended.is_cancelled() && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
         }
-        self.taken().await
+        self.wait_for_serving().await
     }
 
-    async fn taken(&self) -> Option<Arc<Leader>> {
+    async fn wait_for_serving(&self) -> Option<Arc<Leader>> {
         let deadline = {
-            let now = self.0.borrow();
-            if let Some(leader) = now.serving() {
+            let status = self.0.borrow();
+            if let Some(leader) = status.serving() {
                 return Some(leader.clone());
             }
-            now.vacant_since.or(now.leader.as_ref().map(|_| Instant::now()))? + VACANCY
+            status.vacant_since.or(status.leader.as_ref().map(|_| Instant::now()))? + LEADER_WAIT_TIMEOUT
         };
-        let mut occupancy = self.0.subscribe();
-        let taken = timeout_at(deadline, occupancy.wait_for(|now| now.serving().is_some())).await;
+        let mut receiver = self.0.subscribe();
+        let taken = timeout_at(deadline, receiver.wait_for(|status| status.serving().is_some())).await;
         taken.ok()?.ok()?.leader.clone()
     }
 }

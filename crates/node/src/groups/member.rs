@@ -6,8 +6,8 @@
 //! - A table has a different ID in each group. Sites lock by table ID, so a transaction that writes to two groups with
 //!   the same leader would otherwise block itself.
 
-use super::entry::damaged;
-use super::store::{Owner, Store};
+use super::entry::corruption_error;
+use super::store::{MemberStore, Owner};
 use atoll_model::{
     ClusterId, Error, FragmentId, RelationId, Result, Site as Definition, SiteEngine, SiteId, Table, Value, hash_values,
 };
@@ -18,14 +18,14 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 
 /// Maximum number of cached table translations. The cache is cleared when it is full.
-const TABLES: usize = 4096;
+const MAX_CACHED_TABLES: usize = 4096;
 
 /// A member of a replica group.
 pub(super) struct Member {
     pub(super) name: String,
     /// The site on which transactions run.
     pub(super) site: Arc<dyn Site>,
-    pub(super) store: Store,
+    pub(super) store: MemberStore,
     /// Notified to request an immediate probe.
     pub(super) suspected: Notify,
     /// Notified when a caller is waiting for the member to apply batches.
@@ -49,7 +49,7 @@ impl Member {
         Ok(Arc::new(Member {
             name: member.name.clone(),
             site: open(member)?,
-            store: Store::new(open(member)?, owner, log, &group.name),
+            store: MemberStore::new(open(member)?, owner, log, &group.name),
             suspected: Notify::new(),
             awaited: Notify::new(),
             owner,
@@ -62,68 +62,69 @@ impl Member {
     }
 
     /// Translates a replica of the group to the member's replica.
-    pub(super) fn copy(&self, at: &Replica) -> Replica {
+    pub(super) fn replica(&self, at: &Replica) -> Replica {
         Replica { site: self.id(), fragment: at.fragment, table: self.table(&at.table) }
     }
 
     fn table(&self, table: &Arc<Table>) -> Arc<Table> {
-        let place = Arc::as_ptr(table).addr();
-        if let Some([_, own]) = self.tables.read().get(&place) {
-            return own.clone();
+        let address = Arc::as_ptr(table).addr();
+        if let Some([_, translated]) = self.tables.read().get(&address) {
+            return translated.clone();
         }
         let mut tables = self.tables.write();
-        if tables.len() >= TABLES {
+        if tables.len() >= MAX_CACHED_TABLES {
             tables.clear();
         }
-        tables.entry(place).or_insert_with(|| [table.clone(), Arc::new(self.translate(table))])[1].clone()
+        tables.entry(address).or_insert_with(|| [table.clone(), Arc::new(self.translate(table))])[1].clone()
     }
 
     /// Translates one of the group's table definitions for this member.
     pub(super) fn translate(&self, table: &Table) -> Table {
-        let mut own = Table { id: table_id(self.owner, self.site.engine(), table.id), ..table.clone() };
-        for fragment in &mut own.fragments {
+        let mut translated = Table { id: table_id(self.owner, self.site.engine(), table.id), ..table.clone() };
+        for fragment in &mut translated.fragments {
             if let Some(name) = fragment.adopted.remove(&self.owner.group) {
                 fragment.adopted.insert(self.id(), name);
             }
         }
-        own
+        translated
     }
 
     /// Returns the member's replica of a fragment, given a table definition encoded by [`encode_table`].
-    pub(super) fn copy_by(&self, fragment: FragmentId, table: &str) -> Result<Replica> {
-        let table: Table = serde_json::from_str(table).map_err(damaged)?;
+    pub(super) fn replica_from_log(&self, fragment: FragmentId, table: &str) -> Result<Replica> {
+        let table: Table = serde_json::from_str(table).map_err(corruption_error)?;
         Ok(Replica { site: self.id(), fragment, table: Arc::new(self.translate(&table)) })
     }
 
     /// Checks that the member has an adopted table that matches its declaration and is suitable for a group. Returns
     /// the branch used for the check.
-    pub(super) async fn inspect(&self, copy: &Replica) -> Result<Arc<dyn Branch>> {
+    pub(super) async fn inspect(&self, replica: &Replica) -> Result<Arc<dyn Branch>> {
         let branch = self.site.begin(BranchOptions::default()).await?;
-        branch.define(copy, None).await?;
-        self.site.check_member_table(copy).await?;
+        branch.define(replica, None).await?;
+        self.site.check_member_table(replica).await?;
         Ok(branch)
     }
 
     /// Returns the name prefix of the branches that leaders prepare on this member. They belong to no coordinator, so
     /// recovery ignores them.
-    pub(super) fn prefix(&self) -> String {
+    pub(super) fn prepared_name_prefix(&self) -> String {
         let Owner { cluster, group, member } = self.owner;
         format!("atoll_group_{cluster}_{group}_{member}_")
     }
 
     /// Adds the member's name to an error, for a client that addressed the group.
-    pub(super) fn blame(&self, error: &Error) -> Error {
-        let blamed = Error::new(error.kind(), format!("member \"{}\": {}", self.name, error.message()));
-        let blamed = error.detail_text().into_iter().fold(blamed, Error::detail);
-        error.hint_text().into_iter().fold(blamed, Error::hint)
+    pub(super) fn annotate_error(&self, error: &Error) -> Error {
+        let annotated = Error::new(error.kind(), format!("member \"{}\": {}", self.name, error.message()));
+        let annotated = error.detail_text().into_iter().fold(annotated, Error::detail);
+        error.hint_text().into_iter().fold(annotated, Error::hint)
     }
 }
 
 /// Encodes a table definition for the log. The fragment list can be long, so it is included only if a replica needs it:
 /// when there is a single fragment or an adopted one.
-pub(super) fn logged(table: &Table) -> Result<String> {
-    let matters = table.fragments.len() == 1 || table.fragments.iter().any(|fragment| !fragment.adopted.is_empty());
-    let fragments = if matters { table.fragments.clone() } else { Default::default() };
+pub(super) fn encode_table(table: &Table) -> Result<String> {
+    let needs_fragments =
+        table.fragments.len() == 1 || table.fragments.iter().any(|fragment| !fragment.adopted.is_empty());
+    let fragments = if needs_fragments { table.fragments.clone() } else { Default::default() };
     serde_json::to_string(&Table { fragments, splitting: Default::default(), ..table.clone() })
         .map_err(|error| Error::internal(format!("could not encode table \"{}\" for the log: {error}", table.name)))
 }

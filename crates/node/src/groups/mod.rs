@@ -52,11 +52,11 @@ mod store;
 mod supervise;
 
 pub(crate) use check::is_uncompared;
-pub(crate) use guards::Draft;
+pub(crate) use guards::GroupDraft;
 pub(crate) use member::MemberSites;
 pub(crate) use repair::{accept_loss, rebuild_member};
 pub(crate) use roster::Roster;
 pub(crate) use site::GroupSite;
-pub(crate) use status::unknown as unavailable_group;
+pub(crate) use status::unavailable_info as unavailable_group;
 pub(crate) use store::log_fragment;
 pub(crate) use supervise::Setting;

@@ -6,15 +6,15 @@
 //! - Only replicas that the member has recorded as the group's are removed.
 //! - Rows, commit markers and the applied index come from a single snapshot.
 
-use super::driver::{Driver, Known, State};
+use super::driver::{Driver, DriverState, MemberState};
 use super::member::Member;
-use super::replay::Copies;
-use super::store::{Applied, PORTION};
+use super::replay::MemberReplicas;
+use super::store::{Applied, MAX_TRANSFER_BYTES};
 use crate::rows;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use atoll_ports::digest::whole_rows;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, Replica, RowChange, ScanRequest};
-use atoll_protocol::group::{History, Standing};
+use atoll_protocol::group::{History, MemberRole};
 use futures::TryStreamExt as _;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -22,39 +22,45 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// Number of rows per scan batch.
-const ROWS: usize = 256;
+const SCAN_BATCH_ROWS: usize = 256;
 /// Timeout for emptying a member that has left.
-const RETIREMENT: Duration = Duration::from_secs(60);
+const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Rebuilds a member and makes it a learner.
 pub(super) async fn run(driver: &Driver, member: &Member, history: &History) -> Result<()> {
-    let best = |state: &State| {
-        let donors =
-            state.those(|progress| progress.votes() && !progress.differs).filter(|known| known.problem.is_none());
+    let best = |state: &DriverState| {
+        let donors = state
+            .members_where(|progress| progress.votes() && !progress.diverged)
+            .filter(|member_state| member_state.problem.is_none());
         // Prefer a follower if one is about as current as the leader.
-        let rank = |known: &&Known| (Reverse(state.lag(known)), state.leader() != Some(known.member.id()));
-        donors.max_by_key(rank).map(|known| (known.member.clone(), known.session.clone()))
+        let rank = |member_state: &&MemberState| {
+            (Reverse(state.lag(member_state)), state.leader() != Some(member_state.member.id()))
+        };
+        donors.max_by_key(rank).map(|member_state| (member_state.member.clone(), member_state.session.clone()))
     };
-    let (donor, session) = driver.until(best).await;
+    let (donor, session) = driver.wait_until(best).await;
     tracing::info!(group = driver.name(), member = member.name, from = donor.name, "rebuilding a member");
-    empty(driver, member).await?;
-    member.store.create(driver.epoch, Standing::Blank).await?.commit().await?;
+    remove_tables(driver, member).await?;
+    member.store.create(driver.epoch, MemberRole::Blank).await?.commit().await?;
     let lost = || {
         Err(Error::new(
             ErrorKind::SiteUnavailable,
             format!("member \"{}\" became unavailable while it was being copied", donor.name),
         ))
     };
-    session.run_until_cancelled(copy(driver, &donor, member, history)).await.unwrap_or_else(lost)
+    session.run_until_cancelled(copy_from_donor(driver, &donor, member, history)).await.unwrap_or_else(lost)
 }
 
 /// Removes the group's data from a member that has left, if it is reachable.
 pub(super) async fn retire(driver: &Driver, member: &Member) {
     let emptied = async {
         member.store.seal(driver.epoch).await?;
-        empty(driver, member).await
+        remove_tables(driver, member).await
     };
-    match timeout(RETIREMENT, emptied).await.unwrap_or_else(|_| Err(super::probe::silent(RETIREMENT))) {
+    match timeout(RETIRE_TIMEOUT, emptied)
+        .await
+        .unwrap_or_else(|_| Err(super::probe::no_response_error(RETIRE_TIMEOUT)))
+    {
         Ok(()) => {
             tracing::info!(group = driver.name(), member = member.name, "a member has left; its tables were removed")
         }
@@ -65,11 +71,13 @@ pub(super) async fn retire(driver: &Driver, member: &Member) {
 }
 
 /// Removes the group's tables from a sealed member.
-pub(super) async fn empty(driver: &Driver, member: &Member) -> Result<()> {
+pub(super) async fn remove_tables(driver: &Driver, member: &Member) -> Result<()> {
     let store = &member.store;
-    store.amend(&*store.begin().await?, driver.epoch, |promise| promise.standing = Standing::Blank).await?;
-    super::apply::abort_left(driver, member).await?;
-    let definitions = store.definitions(&*store.read().await?).await?;
+    store
+        .update_promise_and_commit(&*store.begin().await?, driver.epoch, |promise| promise.standing = MemberRole::Blank)
+        .await?;
+    super::apply::abort_leftover_prepared(driver, member).await?;
+    let definitions = store.definitions(&*store.begin_read_only().await?).await?;
     for (fragment, _) in definitions {
         // A purge is not fenced by the epoch promise, so check the lease.
         driver.setup.check_lease()?;
@@ -79,35 +87,37 @@ pub(super) async fn empty(driver: &Driver, member: &Member) -> Result<()> {
     store.purge().await
 }
 
-async fn copy(driver: &Driver, donor: &Member, member: &Member, history: &History) -> Result<()> {
+async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, history: &History) -> Result<()> {
     let snapshot = snapshot(donor).await?;
     let (applied, marks) = (donor.store.applied(&*snapshot).await?, donor.store.marks(&*snapshot).await?);
     let definitions = donor.store.definitions(&*snapshot).await?;
-    let (theirs, own) = (Copies::of(donor, &definitions)?, Copies::of(member, &definitions)?);
+    let (donor_replicas, target_replicas) =
+        (MemberReplicas::of(donor, &definitions)?, MemberReplicas::of(member, &definitions)?);
     let (store, epoch) = (&member.store, driver.epoch);
     for (fragment, table) in &definitions {
-        let (copy, branch) = (&own.0[fragment], store.begin().await?);
-        branch.define(copy, None).await?;
-        if copy.table.fragments.iter().any(|f| f.id == *fragment && f.adopted.contains_key(&member.id())) {
-            member.site.check_member_table(copy).await?;
-            branch.clear(copy).await?;
+        let (replica, branch) = (&target_replicas.0[fragment], store.begin().await?);
+        branch.define(replica, None).await?;
+        if replica.table.fragments.iter().any(|f| f.id == *fragment && f.adopted.contains_key(&member.id())) {
+            member.site.check_member_table(replica).await?;
+            branch.clear(replica).await?;
         }
         store.define(&*branch, *fragment, Some(table)).await?;
-        store.amend(&*branch, epoch, |_| ()).await?;
-        copy_rows(driver, (&*snapshot, &theirs.0[fragment]), (member, copy)).await?;
+        store.update_promise_and_commit(&*branch, epoch, |_| ()).await?;
+        copy_rows(driver, (&*snapshot, &donor_replicas.0[fragment]), (member, replica)).await?;
     }
     drop(snapshot);
     // On an external database, a snapshot does not prevent concurrent DDL.
-    if donor.store.definitions(&*donor.store.read().await?).await? != definitions {
+    if donor.store.definitions(&*donor.store.begin_read_only().await?).await? != definitions {
         return Err(Error::new(ErrorKind::SerializationFailure, "table definitions changed during the rebuild"));
     }
     let branch = store.begin().await?;
     store.mark(&*branch, &marks).await?;
     store.advance(&*branch, Applied::default(), applied).await?;
     let learner = |promise: &mut super::store::Promise| {
-        (promise.standing, promise.history, promise.trimmed) = (Standing::Learner, history.clone(), applied.checkpoint);
+        (promise.standing, promise.history, promise.trimmed) =
+            (MemberRole::Learner, history.clone(), applied.checkpoint);
     };
-    store.amend(&*branch, epoch, learner).await
+    store.update_promise_and_commit(&*branch, epoch, learner).await
 }
 
 /// Opens a read-only snapshot of a member.
@@ -124,20 +134,21 @@ async fn copy_rows(
     (member, to): (&Member, &Replica),
 ) -> Result<()> {
     let types: Vec<&SqlType> = from.table.columns.iter().map(|column| &column.ty).collect();
-    let mut batches = snapshot.scan(from, ScanRequest { batch_size: ROWS, ..whole_rows(from, &KeyRange::ALL) })?;
+    let mut batches =
+        snapshot.scan(from, ScanRequest { batch_size: SCAN_BATCH_ROWS, ..whole_rows(from, &KeyRange::ALL) })?;
     loop {
         let (mut changes, mut bytes) = (vec![], 0);
-        while bytes < PORTION
+        while bytes < MAX_TRANSFER_BYTES
             && let Some(batch) = batches.try_next().await?
         {
-            let rows = rows::of_batch(&batch, &types)?;
+            let rows = rows::from_batch(&batch, &types)?;
             bytes += rows.iter().flatten().map(Value::size).sum::<usize>();
             changes.extend(rows.into_iter().map(RowChange::Insert));
         }
         let branch = member.store.begin().await?;
         branch.apply(to, changes).await?;
-        member.store.amend(&*branch, driver.epoch, |_| ()).await?;
-        if bytes < PORTION {
+        member.store.update_promise_and_commit(&*branch, driver.epoch, |_| ()).await?;
+        if bytes < MAX_TRANSFER_BYTES {
             return Ok(());
         }
     }

@@ -3,15 +3,15 @@
 //! Invariant: a loss is accepted only for a group that cannot otherwise open. The roster records the acceptance before
 //! any member is changed, so after a crash in between the group is still closed and the request can be repeated.
 
-use super::check::PATIENCE;
-use super::driver::{Driver, State, unavailable};
+use super::check::CATCH_UP_TIMEOUT;
+use super::driver::{Driver, DriverState, unavailable};
 use super::rollback::RollbackDetector;
 use super::site::GroupSite;
 use super::store::Inspection;
-use super::supervise::{Setup, Supervised};
+use super::supervise::{DriverSetup, SupervisedGroup};
 use super::{Roster, rebuild};
 use atoll_model::{Catalog, Error, ErrorKind, Result, SiteId};
-use atoll_protocol::group::{Progress, Standing};
+use atoll_protocol::group::{MemberRole, Progress};
 use futures::future::join_all;
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -37,7 +37,7 @@ pub(crate) async fn accept_loss(site: &GroupSite, group: SiteId) -> Result<bool>
     let Some(setup) = supervised.current_setup() else { return Ok(false) };
     let Some(roster) = Roster::read(&*setup.home().await?, group)? else { return Ok(false) };
     let driver = supervised.current_driver().ok();
-    let survivor = if driver.as_ref().is_some_and(|driver| driver.look(has_complete_voter)) {
+    let survivor = if driver.as_ref().is_some_and(|driver| driver.with_state(has_complete_voter)) {
         if supervised.blocked_by().is_none() {
             return Ok(false);
         }
@@ -56,14 +56,14 @@ pub(crate) async fn accept_loss(site: &GroupSite, group: SiteId) -> Result<bool>
     };
     outcome?;
     // A small group serves again when this returns. A large one is still rebuilding its members.
-    setup.seat.leader().await;
+    setup.leader_slot.leader().await;
     Ok(true)
 }
 
 /// Returns true if a voter has the whole committed log, so that the driver can rebuild the other members by itself.
-fn has_complete_voter(state: &State) -> bool {
+fn has_complete_voter(state: &DriverState) -> bool {
     let log = &state.log;
-    state.those(Progress::votes).map(|known| known.member.id()).any(|id| match log.committed() {
+    state.members_where(Progress::votes).map(|member_state| member_state.member.id()).any(|id| match log.committed() {
         0 => log.adopted_from() == Some(id),
         committed => log.progress(id).is_some_and(|progress| progress.matched >= committed),
     })
@@ -71,35 +71,42 @@ fn has_complete_voter(state: &State) -> bool {
 
 /// Returns the most advanced reachable member, or `None` if there is no loss to accept or it cannot be accepted.
 async fn choose_survivor(
-    group: &Supervised,
-    setup: &Setup,
+    group: &SupervisedGroup,
+    setup: &DriverSetup,
     roster: &Roster,
     detector: &RollbackDetector,
 ) -> Option<SiteId> {
-    let answers = join_all(roster.rule.members.iter().map(|id| timeout(PATIENCE, inspect(setup, *id)))).await;
-    let answered: Vec<(SiteId, Inspection)> =
-        roster.rule.members.iter().zip(answers).filter_map(|(id, answer)| Some((*id, answer.ok()?.ok()?))).collect();
-    let intact = answered.iter().filter(|(id, found)| {
-        found.log.standing == Standing::Voter && !found.is_marked_stale && !detector.is_stale(*id, &found.log)
+    let responses = join_all(roster.rule.members.iter().map(|id| timeout(CATCH_UP_TIMEOUT, inspect(setup, *id)))).await;
+    let reachable: Vec<(SiteId, Inspection)> = roster
+        .rule
+        .members
+        .iter()
+        .zip(responses)
+        .filter_map(|(id, response)| Some((*id, response.ok()?.ok()?)))
+        .collect();
+    let intact = reachable.iter().filter(|(id, inspection)| {
+        inspection.log.standing == MemberRole::Voter
+            && !inspection.is_marked_stale
+            && !detector.is_stale(*id, &inspection.log)
     });
     // Members that are merely down have lost nothing, and may have the latest commits.
     let intact = intact.count();
-    let has_lost_nothing = intact >= roster.rule.seal_quorum() || intact == answered.len();
-    if (roster.conflict.is_none() && has_lost_nothing) || answered.len() < roster.rule.commit_quorum() {
+    let has_lost_nothing = intact >= roster.rule.seal_quorum() || intact == reachable.len();
+    if (roster.conflict.is_none() && has_lost_nothing) || reachable.len() < roster.rule.commit_quorum() {
         return None;
     }
-    for (id, found) in &answered {
-        group.epochs.overtake(*id, found.epoch);
+    for (id, inspection) in &reachable {
+        group.epochs.overtake(*id, inspection.epoch);
     }
-    let most_advanced = answered.iter().max_by_key(|(_, found)| {
+    let most_advanced = reachable.iter().max_by_key(|(_, inspection)| {
         // The rows of a member that was just rebuilt are ahead of its log.
-        let index = found.log.last.max(found.applied.index);
-        (found.log.standing != Standing::Blank, found.log.history.epoch_of(index), index)
+        let index = inspection.log.last.max(inspection.applied.index);
+        (inspection.log.standing != MemberRole::Blank, inspection.log.history.epoch_of(index), index)
     });
     most_advanced.map(|(id, _)| *id)
 }
 
-async fn inspect(setup: &Setup, id: SiteId) -> Result<Inspection> {
+async fn inspect(setup: &DriverSetup, id: SiteId) -> Result<Inspection> {
     let member = setup.open(id)?;
     if member.store.exists().await? { member.store.inspect().await } else { Ok(Inspection::default()) }
 }
@@ -110,15 +117,15 @@ pub(super) async fn promote(driver: &Driver, survivor: SiteId) -> Result<()> {
     let store = &member.store;
     let promoted = async {
         if store.exists().await? {
-            if store.seal(driver.epoch).await?.standing != Standing::Blank {
+            if store.seal(driver.epoch).await?.standing != MemberRole::Blank {
                 return store.promote(driver.epoch).await;
             }
-            rebuild::empty(driver, &member).await?;
+            rebuild::remove_tables(driver, &member).await?;
         }
         // No member has complete data, so the group starts empty.
-        store.create(driver.epoch, Standing::Voter).await?.commit().await.map(drop)
+        store.create(driver.epoch, MemberRole::Voter).await?.commit().await.map(drop)
     };
-    promoted.await.map_err(|error| member.blame(&error))
+    promoted.await.map_err(|error| member.annotate_error(&error))
 }
 
 /// Rebuilds a member from another one, and waits until it is a voter again. Must be called on the coordinator.
@@ -134,15 +141,15 @@ pub(crate) async fn rebuild_member(
     member: SiteId,
 ) -> Result<()> {
     let (group_name, name) = (catalog.site_name(group), catalog.site_name(member));
-    let Some(site) = site.filter(|_| catalog.stored_at(group).contains(&member)) else {
+    let Some(site) = site.filter(|_| catalog.storage_sites(group).contains(&member)) else {
         let message = format!("site \"{name}\" is not a member of replica group \"{group_name}\"");
         return Err(Error::new(ErrorKind::UndefinedObject, message));
     };
-    let driver = site.leader().await?.place.driver.clone();
-    let has_started = driver.change(|state| {
+    let driver = site.leader().await?.handle.driver.clone();
+    let has_started = driver.update_state(|state| {
         let has_started = state.log.rebuild(member);
         if has_started {
-            state.known(member).problem = None;
+            state.member_mut(member).problem = None;
         }
         has_started
     });
@@ -152,19 +159,19 @@ pub(crate) async fn rebuild_member(
             .detail("The member must be reachable, and the other members must form a quorum without it.")
             .hint("Start the members that atoll.group_members shows as down."));
     }
-    let outcome = |state: &State| {
-        let known = &state.members[&member];
-        match (state.log.progress(member), &known.problem) {
-            (Some(progress), _) if progress.votes() && !progress.differs => Some(Ok(())),
+    let outcome = |state: &DriverState| {
+        let member_state = &state.members[&member];
+        match (state.log.progress(member), &member_state.problem) {
+            (Some(progress), _) if progress.votes() && !progress.diverged => Some(Ok(())),
             // The donor applied DDL during the copy. The driver restarts the rebuild automatically.
             (Some(_), Some(error)) if error.kind() == ErrorKind::SerializationFailure => None,
             (Some(progress), Some(error)) if !progress.follows() && !progress.is_rebuilding() => {
-                Some(Err(known.member.blame(error)))
+                Some(Err(member_state.member.annotate_error(error)))
             }
             (Some(_), _) => None,
             (None, _) => Some(Ok(())),
         }
     };
-    let finished = driver.over.run_until_cancelled(driver.until(outcome)).await;
+    let finished = driver.stopped.run_until_cancelled(driver.wait_until(outcome)).await;
     finished.unwrap_or_else(|| Err(driver.unavailable(format!("the rebuild of member \"{name}\" was interrupted"))))
 }

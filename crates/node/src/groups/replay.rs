@@ -5,7 +5,7 @@
 //! Invariant: a key has a row if and only if the log expects one. Otherwise the replica has diverged, and the replay
 //! fails instead of overwriting it.
 
-use super::entry::{Image, Lock, Op, damaged};
+use super::entry::{Image, Lock, Op, corruption_error};
 use super::member::Member;
 use crate::rows;
 use atoll_model::{Error, ErrorKind, FragmentId, Result, Row, Value, hash_values};
@@ -15,31 +15,31 @@ use std::hash::{Hash, Hasher};
 
 /// The replicas that a member stores.
 #[derive(Default)]
-pub(super) struct Copies(pub(super) BTreeMap<FragmentId, Replica>);
+pub(super) struct MemberReplicas(pub(super) BTreeMap<FragmentId, Replica>);
 
-impl Copies {
+impl MemberReplicas {
     /// Reads the member's replicas through `branch`.
-    pub(super) async fn read(member: &Member, branch: &dyn Branch) -> Result<Copies> {
-        Copies::of(member, &member.store.definitions(branch).await?)
+    pub(super) async fn read(member: &Member, branch: &dyn Branch) -> Result<MemberReplicas> {
+        MemberReplicas::of(member, &member.store.definitions(branch).await?)
     }
 
     /// Builds the replicas from logged table definitions.
-    pub(super) fn of(member: &Member, definitions: &[(FragmentId, String)]) -> Result<Copies> {
+    pub(super) fn of(member: &Member, definitions: &[(FragmentId, String)]) -> Result<MemberReplicas> {
         // Share equal definitions, because sites cache a table's layout by pointer.
-        let (mut copies, mut known) = (Copies::default(), HashMap::<&str, Replica>::new());
+        let (mut replicas, mut by_definition) = (MemberReplicas::default(), HashMap::<&str, Replica>::new());
         for (fragment, table) in definitions {
-            let copy = match known.get(table.as_str()) {
+            let replica = match by_definition.get(table.as_str()) {
                 Some(other) => Replica { fragment: *fragment, ..other.clone() },
-                None => member.copy_by(*fragment, table)?,
+                None => member.replica_from_log(*fragment, table)?,
             };
-            known.insert(table, copy.clone());
-            copies.0.insert(*fragment, copy);
+            by_definition.insert(table, replica.clone());
+            replicas.0.insert(*fragment, replica);
         }
-        Ok(copies)
+        Ok(replicas)
     }
 
     fn get(&self, fragment: FragmentId) -> Result<&Replica> {
-        self.0.get(&fragment).ok_or_else(|| damaged(format!("fragment {fragment} is missing")))
+        self.0.get(&fragment).ok_or_else(|| corruption_error(format!("fragment {fragment} is missing")))
     }
 }
 
@@ -47,18 +47,18 @@ impl Copies {
 pub(super) struct Replay<'a> {
     member: &'a Member,
     branch: &'a dyn Branch,
-    copies: &'a mut Copies,
-    unwritten: BTreeMap<FragmentId, Sums>,
+    replicas: &'a mut MemberReplicas,
+    unwritten: BTreeMap<FragmentId, NetChanges>,
 }
 
 /// The net changes to a fragment's keys, in the order in which the keys were first changed.
 #[derive(Default)]
-struct Sums {
-    sums: Vec<Sum>,
-    places: HashMap<Key, usize>,
+struct NetChanges {
+    changes: Vec<NetChange>,
+    slots: HashMap<Key, usize>,
 }
 
-struct Sum {
+struct NetChange {
     key: Vec<Value>,
     had_row: bool,
     row: Option<Row>,
@@ -66,8 +66,8 @@ struct Sum {
 
 impl<'a> Replay<'a> {
     /// Starts a replay. `replicas` is updated as DDL is replayed, whether or not the branch commits.
-    pub(super) fn new(member: &'a Member, branch: &'a dyn Branch, copies: &'a mut Copies) -> Self {
-        Replay { member, branch, copies, unwritten: BTreeMap::new() }
+    pub(super) fn new(member: &'a Member, branch: &'a dyn Branch, replicas: &'a mut MemberReplicas) -> Self {
+        Replay { member, branch, replicas, unwritten: BTreeMap::new() }
     }
 
     /// Replays a transaction's operations. Row changes are buffered until [`Replay::flush`].
@@ -80,21 +80,21 @@ impl<'a> Replay<'a> {
             match op {
                 Op::Write(fragment, images) => self.add(*fragment, images)?,
                 Op::Define { fragment, table, is_new } => {
-                    let copy = self.member.copy_by(*fragment, table)?;
-                    let before = if *is_new { None } else { Some(&*self.copies.get(*fragment)?.table) };
-                    branch.define(&copy, before).await?;
+                    let replica = self.member.replica_from_log(*fragment, table)?;
+                    let before = if *is_new { None } else { Some(&*self.replicas.get(*fragment)?.table) };
+                    branch.define(&replica, before).await?;
                     store.define(branch, *fragment, Some(table)).await?;
-                    self.copies.0.insert(*fragment, copy);
+                    self.replicas.0.insert(*fragment, replica);
                 }
                 Op::BuildIndex(fragment, index) => {
-                    let copy = self.copies.get(*fragment)?;
-                    branch.build_index(copy, *index).await.map_err(|error| too_many(copy, error))?;
+                    let replica = self.replicas.get(*fragment)?;
+                    branch.build_index(replica, *index).await.map_err(|error| map_unique_violation(replica, error))?;
                 }
-                Op::Clear(fragment) => branch.clear(self.copies.get(*fragment)?).await?,
+                Op::Clear(fragment) => branch.clear(self.replicas.get(*fragment)?).await?,
                 Op::Purge(fragment) => {
                     self.member.site.purge(*fragment).await?;
                     store.define(branch, *fragment, None).await?;
-                    self.copies.0.remove(fragment);
+                    self.replicas.0.remove(fragment);
                 }
             }
         }
@@ -106,13 +106,13 @@ impl<'a> Replay<'a> {
         for lock in locks {
             match lock {
                 Lock::Rows(fragment, keys, mode) => {
-                    self.branch.lock(self.copies.get(*fragment)?, keys, *mode, LockWait::Wait).await?;
+                    self.branch.lock(self.replicas.get(*fragment)?, keys, *mode, LockWait::Wait).await?;
                 }
                 Lock::Value(fragment, index, values, mode) => {
-                    let copy = self.copies.get(*fragment)?;
+                    let replica = self.replicas.get(*fragment)?;
                     // The transaction may have dropped the index afterwards.
-                    if index.is_none_or(|index| copy.table.index(index).is_some()) {
-                        self.branch.find_unique(copy, *index, values, *mode).await?;
+                    if index.is_none_or(|index| replica.table.index(index).is_some()) {
+                        self.branch.find_unique(replica, *index, values, *mode).await?;
                     }
                 }
             }
@@ -121,20 +121,21 @@ impl<'a> Replay<'a> {
     }
 
     fn add(&mut self, fragment: FragmentId, images: &[Image]) -> Result<()> {
-        let table = &self.copies.get(fragment)?.table;
-        let (Sums { sums, places }, positions) = (self.unwritten.entry(fragment).or_default(), table.key_positions());
+        let table = &self.replicas.get(fragment)?.table;
+        let (NetChanges { changes: net_changes, slots }, positions) =
+            (self.unwritten.entry(fragment).or_default(), table.key_positions());
         for image in images {
             let (key, row) = match image {
                 Image::Insert(row) | Image::Replace(row) if row.len() == table.columns.len() => {
                     (positions.iter().map(|at| row[*at].clone()).collect(), Some(row.clone()))
                 }
                 Image::Delete(key) => (key.clone(), None),
-                _ => return Err(damaged(format!("table \"{}\" has different columns", table.name))),
+                _ => return Err(corruption_error(format!("table \"{}\" has different columns", table.name))),
             };
-            let place = *places.entry(Key(Vec::clone(&key))).or_insert(sums.len());
-            match sums.get_mut(place) {
-                Some(sum) => sum.row = row,
-                None => sums.push(Sum { key, had_row: !matches!(image, Image::Insert(_)), row }),
+            let slot = *slots.entry(Key(Vec::clone(&key))).or_insert(net_changes.len());
+            match net_changes.get_mut(slot) {
+                Some(change) => change.row = row,
+                None => net_changes.push(NetChange { key, had_row: !matches!(image, Image::Insert(_)), row }),
             }
         }
         Ok(())
@@ -142,24 +143,25 @@ impl<'a> Replay<'a> {
 
     /// Writes the buffered row changes.
     pub(super) async fn flush(&mut self) -> Result<()> {
-        for (fragment, Sums { sums, .. }) in std::mem::take(&mut self.unwritten) {
-            let copy = self.copies.get(fragment)?;
-            let lacks = || damaged(format!("a row of table \"{}\" is missing", copy.table.name));
-            let keys: Vec<_> = sums.iter().filter(|sum| sum.had_row).map(|sum| sum.key.clone()).collect();
+        for (fragment, NetChanges { changes: net_changes, .. }) in std::mem::take(&mut self.unwritten) {
+            let replica = self.replicas.get(fragment)?;
+            let missing_row = || corruption_error(format!("a row of table \"{}\" is missing", replica.table.name));
+            let keys: Vec<_> =
+                net_changes.iter().filter(|change| change.had_row).map(|change| change.key.clone()).collect();
             let locked = match keys.is_empty() {
                 true => vec![],
-                false => self.branch.lock(copy, &keys, LockMode::Exclusive, LockWait::Wait).await?,
+                false => self.branch.lock(replica, &keys, LockMode::Exclusive, LockWait::Wait).await?,
             };
-            let (mut there, mut changes) = (locked.into_iter().map(|locked| locked.row), vec![]);
-            for Sum { had_row, row, .. } in sums {
-                let old = had_row.then(|| there.next().flatten().ok_or_else(lacks)).transpose()?;
+            let (mut current_rows, mut changes) = (locked.into_iter().map(|locked| locked.row), vec![]);
+            for NetChange { had_row, row, .. } in net_changes {
+                let old = had_row.then(|| current_rows.next().flatten().ok_or_else(missing_row)).transpose()?;
                 changes.extend(match (old, row) {
                     (Some(old), Some(new)) => Some(RowChange::Update { old, new }),
                     (Some(old), None) => Some(RowChange::Delete(old)),
                     (None, new) => new.map(RowChange::Insert),
                 });
             }
-            self.branch.apply(copy, changes).await.map_err(|error| too_many(copy, error))?;
+            self.branch.apply(replica, changes).await.map_err(|error| map_unique_violation(replica, error))?;
         }
         Ok(())
     }
@@ -167,9 +169,9 @@ impl<'a> Replay<'a> {
 
 /// Reports a unique violation as corruption, because a replica that matches the leader accepts everything that the
 /// leader accepted.
-fn too_many(copy: &Replica, error: Error) -> Error {
+fn map_unique_violation(replica: &Replica, error: Error) -> Error {
     match error.kind() {
-        ErrorKind::UniqueViolation => damaged(format!("table \"{}\" has an extra row", copy.table.name)),
+        ErrorKind::UniqueViolation => corruption_error(format!("table \"{}\" has an extra row", replica.table.name)),
         _ => error,
     }
 }
@@ -179,7 +181,7 @@ struct Key(Vec<Value>);
 
 impl PartialEq for Key {
     fn eq(&self, other: &Key) -> bool {
-        self.0 == other.0 || rows::same(&self.0, &other.0)
+        self.0 == other.0 || rows::same_values(&self.0, &other.0)
     }
 }
 

@@ -7,26 +7,27 @@
 //! - After any failure the member is first sealed again, which waits for requests that may still be in flight.
 //! - A leader that stops following the log is deposed.
 
-use super::driver::{Driver, State};
+use super::driver::{Driver, DriverState};
 use super::entry::Batch;
 use super::member::Member;
 use super::{apply, probe, rebuild, rollback, row_limit};
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_protocol::Backoff;
-use atoll_protocol::group::{Answer, Index, Request, Standing};
+use atoll_protocol::group::{Index, MemberResponse, MemberRole, Request};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Backoff between attempts to reach a failed member.
-const RETRY: Backoff = Backoff { first: Duration::from_millis(20), most: Duration::from_millis(500) };
+const RETRY_BACKOFF: Backoff =
+    Backoff { initial_delay: Duration::from_millis(20), max_delay: Duration::from_millis(500) };
 /// Timeout for a request. A member can respond to probes although the request's own connection is dead.
-const REQUEST: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of attempts to find a member that has a batch.
 const SOURCE_ATTEMPTS: u32 = 50;
 /// Interval between deletions of trimmed batches.
-const GARBAGE: Duration = Duration::from_secs(1);
+const GC_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which a member without data is sealed again while the group cannot open. Its disk may have been
 /// restored.
 const RESEAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,127 +36,134 @@ const RESEAL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn run(driver: Arc<Driver>, id: SiteId) {
     let mut failures = 0;
     loop {
-        let (member, began) = (driver.look(|state| state.members[&id].member.clone()), Instant::now());
-        let mut beside = JoinSet::new();
-        let ended = follow(&driver, &member, &mut beside).await;
-        let has_followed = driver.look(|state| state.members[&id].up_since.is_some());
-        driver.change(|state| cease(state, id, ended.as_ref().err()));
-        beside.shutdown().await;
+        let (member, began) = (driver.with_state(|state| state.members[&id].member.clone()), Instant::now());
+        let mut background = JoinSet::new();
+        let ended = follow(&driver, &member, &mut background).await;
+        let has_followed = driver.with_state(|state| state.members[&id].up_since.is_some());
+        driver.update_state(|state| stop_following(state, id, ended.as_ref().err()));
+        background.shutdown().await;
         let Err(error) = ended else { return };
-        failures = if began.elapsed() > REQUEST { 1 } else { failures + 1 };
-        sleep(RETRY.after(failures)).await;
+        failures = if began.elapsed() > REQUEST_TIMEOUT { 1 } else { failures + 1 };
+        sleep(RETRY_BACKOFF.after(failures)).await;
         // Reconnect. Idle connections may be dead, and their cached state is invalid if the server has lost its data.
         if (has_followed || error.kind() != ErrorKind::SiteUnavailable)
-            && let Ok(anew) = driver.setup.open(id)
+            && let Ok(reopened) = driver.setup.open(id)
         {
-            driver.change(|state| state.known(id).member = anew);
+            driver.update_state(|state| state.member_mut(id).member = reopened);
         }
     }
 }
 
 /// Performs requests until one fails or the member has left the group.
-async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, beside: &mut JoinSet<Error>) -> Result<()> {
+async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, background: &mut JoinSet<Error>) -> Result<()> {
     let id = member.id();
     loop {
-        let next = unless(beside, next(driver, id)).await;
-        let Some(request) = next.inspect_err(|error| failed(driver, member, &Request::Seal, error))? else {
+        let next = unless_member_fails(background, next_request(driver, id)).await;
+        let Some(request) = next.inspect_err(|error| report_failure(driver, member, &Request::Seal, error))? else {
             return Ok(());
         };
         if matches!(request, Request::Rebuild(_)) {
-            driver.change(|state| cease(state, id, None));
-            beside.shutdown().await;
+            driver.update_state(|state| stop_following(state, id, None));
+            background.shutdown().await;
         }
-        let answer = unless(beside, perform(driver, member, &request)).await;
-        let answer = answer.inspect_err(|error| failed(driver, member, &request, error))?;
-        let begins = matches!(request, Request::Align { .. });
-        driver.change(|state| {
-            state.log.answered(id, &request, answer);
-            if begins {
-                let member_state = state.known(id);
+        let response = unless_member_fails(background, perform(driver, member, &request)).await;
+        let response = response.inspect_err(|error| report_failure(driver, member, &request, error))?;
+        let starts_following = matches!(request, Request::Align { .. });
+        driver.update_state(|state| {
+            state.log.handle_response(id, &request, response);
+            if starts_following {
+                let member_state = state.member_mut(id);
                 if member_state.problem.take().is_some() {
                     tracing::info!(group = driver.name(), member = member.name, "a member is following the log again");
                 }
-                (member_state.session, member_state.up_since) = (driver.over.child_token(), Some(Instant::now()));
+                (member_state.session, member_state.up_since) = (driver.stopped.child_token(), Some(Instant::now()));
             }
         });
-        if begins {
-            beside.spawn(probe::run(driver.clone(), member.clone()));
-            beside.spawn(apply::run(driver.clone(), member.clone()));
-            beside.spawn(row_limit::watch(driver.clone(), member.clone()));
-            beside.spawn(collect_garbage(driver.clone(), member.clone()));
+        if starts_following {
+            background.spawn(probe::run(driver.clone(), member.clone()));
+            background.spawn(apply::run(driver.clone(), member.clone()));
+            background.spawn(row_limit::watch(driver.clone(), member.clone()));
+            background.spawn(collect_garbage(driver.clone(), member.clone()));
         }
     }
 }
 
 /// Runs `work`, unless a background task first reports that the member has failed.
-async fn unless<T>(beside: &mut JoinSet<Error>, work: impl Future<Output = Result<T>>) -> Result<T> {
+async fn unless_member_fails<T>(background: &mut JoinSet<Error>, work: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::select! {
         done = work => done,
-        Some(lost) = beside.join_next() => Err(lost.unwrap_or_else(|panic| Error::internal(panic.to_string()))),
+        Some(lost) = background.join_next() => Err(lost.unwrap_or_else(|panic| Error::internal(panic.to_string()))),
     }
 }
 
 /// Waits for the member's next request. Returns `None` if it has left the group.
-async fn next(driver: &Driver, id: SiteId) -> Result<Option<Request>> {
-    if driver.look(|state| state.log.adopted_from().is_none() && state.lacks_data(id))
-        && timeout(RESEAL_INTERVAL, driver.until(|state| state.log.adopted_from())).await.is_err()
+async fn next_request(driver: &Driver, id: SiteId) -> Result<Option<Request>> {
+    if driver.with_state(|state| state.log.adopted_from().is_none() && state.lacks_data(id))
+        && timeout(RESEAL_INTERVAL, driver.wait_until(|state| state.log.adopted_from())).await.is_err()
     {
         return Ok(Some(Request::Seal));
     }
     loop {
-        let found = |state: &State| match state.log.next(id) {
+        let found = |state: &DriverState| match state.log.next_request(id) {
             Some(request) => Some(Some(Some(request))),
             None if state.log.progress(id).is_none() => Some(Some(None)),
             None => state.is_batch_due(id).then_some(None),
         };
-        if let Some(request) = driver.until(found).await {
+        if let Some(request) = driver.wait_until(found).await {
             return Ok(request);
         }
-        let cut =
-            |state: &mut State| if state.is_batch_due(id) { state.cut(driver.setup.options.max_log) } else { Ok(()) };
-        driver.change(cut).inspect_err(|_| driver.over.cancel())?;
+        let cut = |state: &mut DriverState| {
+            if state.is_batch_due(id) { state.create_batch(driver.setup.options.max_log) } else { Ok(()) }
+        };
+        driver.update_state(cut).inspect_err(|_| driver.stopped.cancel())?;
     }
 }
 
-async fn perform(driver: &Driver, member: &Member, request: &Request) -> Result<Answer> {
+async fn perform(driver: &Driver, member: &Member, request: &Request) -> Result<MemberResponse> {
     let (store, epoch) = (&member.store, driver.epoch);
     let requested = async {
         match request {
             Request::Seal => {
                 member.site.check_member().await?;
                 if !store.exists().await? {
-                    store.create(epoch, Standing::Blank).await?.commit().await?;
+                    store.create(epoch, MemberRole::Blank).await?.commit().await?;
                 }
-                return rollback::seal(driver, member).await.map(Answer::Sealed);
+                return rollback::seal(driver, member).await.map(MemberResponse::Sealed);
             }
             Request::Append { first, last } => {
-                let batches = batches(driver, *first, *last).await?;
+                let batches = read_batches(driver, *first, *last).await?;
                 store.append(epoch, &batches).await?;
-                return Ok(Answer::Appended(first + batches.len() as Index - 1));
+                return Ok(MemberResponse::Appended(first + batches.len() as Index - 1));
             }
             Request::Align { keep, history } => {
                 rollback::check_overwrite(driver, member, history).await?;
                 store.align(epoch, *keep, history.clone()).await?;
                 // Read the applied index before the member can be nominated.
-                let applied = store.applied(&*store.read().await?).await?;
-                driver.change(|state| state.known(member.id()).applied = applied.index);
+                let applied = store.applied(&*store.begin_read_only().await?).await?;
+                driver.update_state(|state| state.member_mut(member.id()).applied = applied.index);
             }
-            Request::Trim(through) => store.amend(&*store.begin().await?, epoch, |p| p.trimmed = *through).await?,
-            Request::Admit => store.amend(&*store.begin().await?, epoch, |p| p.standing = Standing::Voter).await?,
+            Request::Trim(through) => {
+                store.update_promise_and_commit(&*store.begin().await?, epoch, |p| p.trimmed = *through).await?
+            }
+            Request::Admit => {
+                store
+                    .update_promise_and_commit(&*store.begin().await?, epoch, |p| p.standing = MemberRole::Voter)
+                    .await?
+            }
             Request::Rebuild(history) => {
                 rollback::check_overwrite(driver, member, history).await?;
                 rebuild::run(driver, member, history).await?;
             }
         }
-        Ok(Answer::Done)
+        Ok(MemberResponse::Done)
     };
-    let limit = if matches!(request, Request::Rebuild(_)) { Duration::MAX } else { REQUEST };
-    timeout(limit, requested).await.unwrap_or_else(|_| Err(probe::silent(limit)))
+    let limit = if matches!(request, Request::Rebuild(_)) { Duration::MAX } else { REQUEST_TIMEOUT };
+    timeout(limit, requested).await.unwrap_or_else(|_| Err(probe::no_response_error(limit)))
 }
 
 /// Returns at least one batch starting at `first`, from memory or from a member that has it.
-async fn batches(driver: &Driver, first: Index, last: Index) -> Result<Vec<Batch>> {
-    let source = |state: &State| {
+async fn read_batches(driver: &Driver, first: Index, last: Index) -> Result<Vec<Batch>> {
+    let source = |state: &DriverState| {
         let source = state.log.source(first)?;
         Some((
             state.members[&source].member.clone(),
@@ -165,55 +173,56 @@ async fn batches(driver: &Driver, first: Index, last: Index) -> Result<Vec<Batch
     };
     // Retry, because a source may be about to be aligned.
     for _ in 0..SOURCE_ATTEMPTS {
-        if let Some(batches) = driver.look(|state| state.recent(first, last)) {
+        if let Some(batches) = driver.with_state(|state| state.recent(first, last)) {
             return Ok(batches);
         }
-        if let Some((source, session, matched)) = driver.look(source)
+        if let Some((source, session, matched)) = driver.with_state(source)
             && let Some(read) = session.run_until_cancelled(source.store.batches(first, last.min(matched))).await
         {
             // A later driver may have rewritten the source's log.
-            let is_ours = |batch: &Batch| {
-                let epoch = driver.look(|state| state.log.history()?.epoch_of(batch.index));
+            let has_expected_epoch = |batch: &Batch| {
+                let epoch = driver.with_state(|state| state.log.history()?.epoch_of(batch.index));
                 batch.header().is_ok_and(|header| Some(header.epoch) == epoch)
             };
             match read {
-                Ok(batches) if batches.iter().all(is_ours) => return Ok(batches),
-                Ok(_) => driver.over.cancel(),
+                Ok(batches) if batches.iter().all(has_expected_epoch) => return Ok(batches),
+                Ok(_) => driver.stopped.cancel(),
                 Err(error) => {
                     tracing::debug!(group = driver.name(), source = source.name, %error, "could not read log batches")
                 }
             }
         }
-        sleep(RETRY.first).await;
+        sleep(RETRY_BACKOFF.initial_delay).await;
     }
     Err(Error::new(ErrorKind::SiteUnavailable, format!("no reachable member has log batch {first}")))
 }
 
 /// Reports a failed request to the state machine.
-fn failed(driver: &Driver, member: &Member, request: &Request, error: &Error) {
-    let answer = if error.kind() == ErrorKind::CoordinatorChanged { Answer::Fenced } else { Answer::Failed };
-    let is_news = driver.change(|state| {
-        if answer == Answer::Fenced {
+fn report_failure(driver: &Driver, member: &Member, request: &Request, error: &Error) {
+    let response =
+        if error.kind() == ErrorKind::CoordinatorChanged { MemberResponse::Fenced } else { MemberResponse::Failed };
+    let is_new_error = driver.update_state(|state| {
+        if response == MemberResponse::Fenced {
             state.fenced_at = Some(member.name.clone());
         }
-        state.log.answered(member.id(), request, answer);
-        state.members[&member.id()].problem.as_ref().is_none_or(|known| known.kind() != error.kind())
+        state.log.handle_response(member.id(), request, response);
+        state.members[&member.id()].problem.as_ref().is_none_or(|previous| previous.kind() != error.kind())
     });
-    if is_news && !driver.over.is_cancelled() {
+    if is_new_error && !driver.stopped.is_cancelled() {
         tracing::warn!(group = driver.name(), member = member.name, %error, "could not replicate the log to a member");
     }
 }
 
 /// Records that a member has stopped following the log.
-fn cease(state: &mut State, id: SiteId, why: Option<&Error>) {
-    if let Some(office) = state.office.as_ref().filter(|office| office.member == id) {
-        office.over.cancel();
+fn stop_following(state: &mut DriverState, id: SiteId, cause: Option<&Error>) {
+    if let Some(leader_state) = state.leader_state.as_ref().filter(|leader_state| leader_state.member == id) {
+        leader_state.ended.cancel();
     }
-    let member_state = state.known(id);
+    let member_state = state.member_mut(id);
     member_state.session.cancel();
-    member_state.crashes += u32::from(member_state.up_since.take().is_some() && why.is_some());
-    member_state.heard = None;
-    match why {
+    member_state.crashes += u32::from(member_state.up_since.take().is_some() && cause.is_some());
+    member_state.last_probe_sent = None;
+    match cause {
         Some(error) => member_state.problem = Some(error.clone()),
         None => member_state.applied = 0,
     }
@@ -223,8 +232,8 @@ fn cease(state: &mut State, id: SiteId, why: Option<&Error>) {
 async fn collect_garbage(driver: Arc<Driver>, member: Arc<Member>) -> Error {
     let mut collected = 0;
     loop {
-        sleep(GARBAGE).await;
-        let trimmed = driver.look(|state| state.log.progress(member.id()).map_or(0, |progress| progress.trimmed));
+        sleep(GC_INTERVAL).await;
+        let trimmed = driver.with_state(|state| state.log.progress(member.id()).map_or(0, |progress| progress.trimmed));
         while collected < trimmed {
             match member.store.collect_garbage(collected).await {
                 Ok(through) => collected = through,

@@ -15,7 +15,7 @@ use super::member::Member;
 use super::store::Inspection;
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_protocol::election::nomination::Position;
-use atoll_protocol::group::{self, Epoch, History, Index, MemberLog, Standing};
+use atoll_protocol::group::{self, Epoch, History, Index, MemberLog, MemberRole};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -57,7 +57,7 @@ impl RollbackDetector {
     /// Returns true if a member with this log must be rebuilt before it can vote again.
     pub(super) fn is_stale(&self, member: SiteId, log: &MemberLog) -> bool {
         let is_behind = self.watermarks.lock().get(&member).is_some_and(|watermark| log.position() < *watermark);
-        (is_behind && log.standing == Standing::Voter) || self.is_abandoned(member, log)
+        (is_behind && log.standing == MemberRole::Voter) || self.is_abandoned(member, log)
     }
 
     /// Returns true if an operator discarded this log by accepting a loss.
@@ -85,15 +85,15 @@ pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
         }
         sealed => sealed?,
     };
-    driver.epochs.note_sealed(id);
-    let is_marked = store.is_marked_stale(&*store.read().await?).await?;
+    driver.epochs.record_sealed(id);
+    let is_marked = store.is_marked_stale(&*store.begin_read_only().await?).await?;
     // Save the watermarks first, because the state machine resets the member's acknowledged position when it receives
     // this log.
     driver.update_watermarks();
-    if log.standing == Standing::Blank || !(is_marked || driver.rollbacks.is_stale(id, &log)) {
+    if log.standing == MemberRole::Blank || !(is_marked || driver.rollbacks.is_stale(id, &log)) {
         return Ok(log);
     }
-    if !driver.look(|state| state.lacks_data(id)) {
+    if !driver.with_state(|state| state.lacks_data(id)) {
         tracing::warn!(group = driver.name(), member = member.name, "a member has stale data and must be rebuilt");
     }
     Ok(MemberLog::default())
@@ -104,36 +104,44 @@ pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
 /// # Errors
 /// `DataCorrupted` if it would. The group then stops.
 pub(super) async fn check_overwrite(driver: &Driver, member: &Member, adopted: &History) -> Result<()> {
-    let found = member.store.inspect().await?;
+    let inspection = member.store.inspect().await?;
     // If the epoch differs, the member rejects the request anyway.
-    if found.epoch != driver.epoch
-        || found.log.standing == Standing::Blank
-        || driver.rollbacks.is_abandoned(member.id(), &found.log)
-        || !has_foreign_commit(driver, member, &found, adopted).await?
+    if inspection.epoch != driver.epoch
+        || inspection.log.standing == MemberRole::Blank
+        || driver.rollbacks.is_abandoned(member.id(), &inspection.log)
+        || !has_foreign_commit(driver, member, &inspection, adopted).await?
     {
         return Ok(());
     }
-    driver.change(|state| state.conflict = Some(member.id()));
+    driver.update_state(|state| state.conflict = Some(member.id()));
     Err(Error::new(ErrorKind::DataCorrupted, "member has committed transactions that are missing from the group's log"))
 }
 
 /// Returns true if the member has a batch that is known to be committed and is not in the adopted log.
-async fn has_foreign_commit(driver: &Driver, member: &Member, found: &Inspection, adopted: &History) -> Result<bool> {
-    let (store, log) = (&member.store, &found.log);
+async fn has_foreign_commit(
+    driver: &Driver,
+    member: &Member,
+    inspection: &Inspection,
+    adopted: &History,
+) -> Result<bool> {
+    let (store, log) = (&member.store, &inspection.log);
     let is_foreign = |index: Index| {
-        adopted.epoch_of(index).zip(log.history.epoch_of(index)).is_some_and(|(ours, theirs)| ours != theirs)
+        adopted
+            .epoch_of(index)
+            .zip(log.history.epoch_of(index))
+            .is_some_and(|(adopted_epoch, member_epoch)| adopted_epoch != member_epoch)
     };
     let watermark = driver.update_watermarks().get(&member.id()).copied();
     let acknowledged = watermark.filter(|at| at.index <= log.last && log.history.epoch_of(at.index) == Some(at.epoch));
     // Members apply only committed batches.
-    if is_foreign(found.applied.index) || acknowledged.is_some_and(|at| is_foreign(at.index)) {
+    if is_foreign(inspection.applied.index) || acknowledged.is_some_and(|at| is_foreign(at.index)) {
         return Ok(true);
     }
     // A leader commits its own transactions before it applies their batches, and leaves a commit marker for each.
-    let Some(mut next) = (found.applied.index + 1..=log.last).find(|index| is_foreign(*index)) else {
+    let Some(mut next) = (inspection.applied.index + 1..=log.last).find(|index| is_foreign(*index)) else {
         return Ok(false);
     };
-    let marks = store.marks(&*store.read().await?).await?;
+    let marks = store.marks(&*store.begin_read_only().await?).await?;
     while !marks.is_empty() && next <= log.last {
         for batch in store.batches(next, log.last).await? {
             if batch.entries()?.iter().any(|entry| matches!(entry, Entry::Commit { mark, .. } if marks.contains(mark)))
@@ -149,14 +157,14 @@ async fn has_foreign_commit(driver: &Driver, member: &Member, found: &Inspection
 #[cfg(test)]
 mod tests {
     use super::*;
-    use atoll_protocol::group::Rule;
+    use atoll_protocol::group::QuorumConfig;
 
     fn voter(epoch: Epoch, last: Index) -> MemberLog {
-        MemberLog { standing: Standing::Voter, history: History::default().continued(0, 0, epoch), trimmed: 0, last }
+        MemberLog { standing: MemberRole::Voter, history: History::default().continued(0, 0, epoch), trimmed: 0, last }
     }
 
     fn roster() -> Roster {
-        Roster::new(Rule { members: [1, 2, 3].map(SiteId).into(), failures: 1 })
+        Roster::new(QuorumConfig { members: [1, 2, 3].map(SiteId).into(), failures: 1 })
     }
 
     #[test]

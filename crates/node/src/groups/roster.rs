@@ -9,15 +9,15 @@
 //! Invariants: a driver accesses only the sites in the roster and in the definition. A new driver reads the roster only
 //! after the previous driver has finished storing it.
 
-use super::driver::{Driver, State, to_its_end};
+use super::driver::{Driver, DriverState, run_to_completion};
 use super::member::Member;
 use super::rebuild;
 use super::rollback::Watermarks;
-use super::supervise::{Setup, Supervised};
+use super::supervise::{DriverSetup, SupervisedGroup};
 use crate::persist;
 use atoll_model::{Result, SiteId};
 use atoll_ports::site::Branch;
-use atoll_protocol::group::{Epoch, Index, Rule, Standing};
+use atoll_protocol::group::{Epoch, Index, MemberRole, QuorumConfig};
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -27,14 +27,14 @@ use tokio::time::timeout;
 
 const FORMAT: u32 = 1;
 /// Delay before retrying a failed roster write.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How often the watermarks are stored while the group commits.
 const WATERMARK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The persistent membership state of a group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Roster {
-    pub(crate) rule: Rule,
+    pub(crate) rule: QuorumConfig,
     /// Former members whose tables have not been removed yet.
     pub(crate) left: BTreeSet<SiteId>,
     /// The last committed position that each member is known to have acknowledged.
@@ -56,14 +56,14 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl Roster {
-    pub(super) fn new(rule: Rule) -> Roster {
+    pub(super) fn new(rule: QuorumConfig) -> Roster {
         let (left, watermarks) = (BTreeSet::new(), Watermarks::new());
         Roster { rule, left, watermarks, conflict: None, loss_accepted: 0, reconcile: false }
     }
 
     /// Reads a group's roster. Returns `None` if the group has never started.
     pub(crate) fn read(home: &dyn Branch, group: SiteId) -> Result<Option<Roster>> {
-        persist::read(home, "roster of a replica group", &persist::group(group), FORMAT)
+        persist::read(home, "roster of a replica group", &persist::roster_key(group), FORMAT)
     }
 
     /// Returns the sites that are not in `members` but may still have the group's tables.
@@ -73,9 +73,9 @@ impl Roster {
 }
 
 /// Returns the roster with which a driver starts. For a new group, first creates an empty log on each member.
-pub(super) async fn load(group: &Supervised, setup: &Arc<Setup>, epoch: Epoch) -> Result<Roster> {
+pub(super) async fn load(group: &SupervisedGroup, setup: &Arc<DriverSetup>, epoch: Epoch) -> Result<Roster> {
     let stored = {
-        let _turn = group.roster.lock().await;
+        let _guard = group.roster.lock().await;
         Roster::read(&*setup.home().await?, setup.group.id)?
     };
     if let Some(stored) = stored {
@@ -94,21 +94,30 @@ pub(super) async fn load(group: &Supervised, setup: &Arc<Setup>, epoch: Epoch) -
 
 /// Returns the index of a member's last batch, or `None` if it has no log.
 async fn log_length(member: &Member) -> Result<Option<Index>> {
-    if !member.store.exists().await.map_err(|error| member.blame(&error))? {
+    if !member.store.exists().await.map_err(|error| member.annotate_error(&error))? {
         return Ok(None);
     }
-    member.store.inspect().await.map(|found| Some(found.log.last)).map_err(|error| member.blame(&error))
+    member
+        .store
+        .inspect()
+        .await
+        .map(|inspection| Some(inspection.log.last))
+        .map_err(|error| member.annotate_error(&error))
 }
 
 async fn create_log(member: &Member, epoch: Epoch) -> Result<()> {
-    let branch = member.store.create(epoch, Standing::Voter).await.map_err(|error| member.blame(&error))?;
-    branch.commit().await.map(drop).map_err(|error| member.blame(&error))
+    let branch = member.store.create(epoch, MemberRole::Voter).await.map_err(|error| member.annotate_error(&error))?;
+    branch.commit().await.map(drop).map_err(|error| member.annotate_error(&error))
 }
 
 /// Stores the watermarks periodically. When a conflict is found, stores it and ends the driver.
-pub(super) async fn record(group: Arc<Supervised>, driver: Arc<Driver>, mut stored: Watermarks) -> Result<()> {
+pub(super) async fn persist_watermarks(
+    group: Arc<SupervisedGroup>,
+    driver: Arc<Driver>,
+    mut stored: Watermarks,
+) -> Result<()> {
     loop {
-        if let Ok(member) = timeout(WATERMARK_INTERVAL, driver.until(|state| state.conflict)).await {
+        if let Ok(member) = timeout(WATERMARK_INTERVAL, driver.wait_until(|state| state.conflict)).await {
             store(&group, &driver.setup, move |roster| roster.conflict = Some(member)).await?;
             return Err(group.conflict_error(&driver.setup.group, member));
         }
@@ -121,20 +130,20 @@ pub(super) async fn record(group: Arc<Supervised>, driver: Arc<Driver>, mut stor
 }
 
 /// Makes one attempt to store the watermarks during a clean shutdown.
-pub(super) async fn record_once(group: &Supervised, driver: &Driver) -> Result<()> {
-    let _turn = group.roster.lock().await;
+pub(super) async fn persist_watermarks_once(group: &SupervisedGroup, driver: &Driver) -> Result<()> {
+    let _guard = group.roster.lock().await;
     let watermarks = driver.update_watermarks();
     store_once(&driver.setup, &|roster: &mut Roster| roster.watermarks.clone_from(&watermarks)).await.map(drop)
 }
 
 /// Completes a pending change of the quorum rule.
-pub(super) async fn change_rule(group: Arc<Supervised>, driver: Arc<Driver>) -> Result<()> {
-    let due = |state: &State| match state.log.rule_to_store() {
+pub(super) async fn change_rule(group: Arc<SupervisedGroup>, driver: Arc<Driver>) -> Result<()> {
+    let due = |state: &DriverState| match state.log.config_to_store() {
         Some(rule) => Some(Some(rule.clone())),
         None => (state.log.wants_batch() && state.log.committed() > 0).then_some(None),
     };
     let rule = loop {
-        match driver.until(due).await {
+        match driver.wait_until(due).await {
             Some(rule) => break rule,
             None => driver.barrier().await?,
         };
@@ -145,13 +154,13 @@ pub(super) async fn change_rule(group: Arc<Supervised>, driver: Arc<Driver>) -> 
         roster.rule = rule.clone();
     };
     store(&group, &driver.setup, change).await?;
-    driver.change(|state| state.log.rule_stored());
+    driver.update_state(|state| state.log.mark_config_stored());
     tracing::info!(group = driver.name(), "the members and quorum of a replica group now match its definition");
     Ok(())
 }
 
 /// Removes the tables of a former member if it is reachable, and deletes it from the roster.
-pub(super) async fn dismiss(group: Arc<Supervised>, driver: Arc<Driver>, id: SiteId) -> Result<()> {
+pub(super) async fn retire_member(group: Arc<SupervisedGroup>, driver: Arc<Driver>, id: SiteId) -> Result<()> {
     // Its site may have been dropped.
     if let Ok(member) = driver.setup.open(id) {
         rebuild::retire(&driver, &member).await;
@@ -162,16 +171,16 @@ pub(super) async fn dismiss(group: Arc<Supervised>, driver: Arc<Driver>, id: Sit
 /// Updates the roster, creating it with the definition's rule if necessary. Retries until the write succeeds or the
 /// group is stopped.
 pub(super) async fn store(
-    group: &Supervised,
-    setup: &Arc<Setup>,
+    group: &SupervisedGroup,
+    setup: &Arc<DriverSetup>,
     change: impl Fn(&mut Roster) + Send + Sync + 'static,
 ) -> Result<Roster> {
-    let (turn, stopped, setup) = (group.roster.clone().lock_owned().await, group.stopped.clone(), setup.clone());
-    to_its_end(async move {
-        let _turn = turn;
+    let (guard, stopped, setup) = (group.roster.clone().lock_owned().await, group.stopped.clone(), setup.clone());
+    run_to_completion(async move {
+        let _guard = guard;
         loop {
             match store_once(&setup, &change).await {
-                Err(_) if !stopped.is_cancelled() => tokio::time::sleep(PAUSE).await,
+                Err(_) if !stopped.is_cancelled() => tokio::time::sleep(RETRY_DELAY).await,
                 stored => return stored,
             }
         }
@@ -179,10 +188,10 @@ pub(super) async fn store(
     .await
 }
 
-async fn store_once(setup: &Setup, change: &(impl Fn(&mut Roster) + Sync)) -> Result<Roster> {
+async fn store_once(setup: &DriverSetup, change: &(impl Fn(&mut Roster) + Sync)) -> Result<Roster> {
     let (home, group) = (setup.home().await?, setup.group.id);
     let mut roster = Roster::read(&*home, group)?.unwrap_or_else(|| Roster::new(setup.rule()));
     change(&mut roster);
-    persist::write(&*home, &persist::group(group), FORMAT, &roster)?;
+    persist::write(&*home, &persist::roster_key(group), FORMAT, &roster)?;
     home.commit().await.map(|_| roster)
 }

@@ -7,7 +7,7 @@
 //! limit of the others.
 
 use super::driver::Driver;
-use super::leader::Place;
+use super::leader::MemberHandle;
 use super::member::Member;
 use atoll_model::{Error, ErrorKind, Result, Row, SiteEngine, Table, Value, text};
 use atoll_ports::site::RowChange;
@@ -35,12 +35,12 @@ pub(super) async fn watch(driver: Arc<Driver>, member: Arc<Member>) -> Error {
 
 /// Reads a member's limit, or returns the last known one if the member does not respond.
 async fn refresh(driver: &Driver, member: &Member) -> Option<usize> {
-    match timeout(driver.setup.options.patience, member.site.statement_limit()).await {
+    match timeout(driver.setup.options.failure_timeout, member.site.statement_limit()).await {
         Ok(Ok(limit)) => {
-            driver.change(|state| state.known(member.id()).statement_limit = limit);
+            driver.update_state(|state| state.member_mut(member.id()).statement_limit = limit);
             limit
         }
-        _ => driver.look(|state| state.members[&member.id()].statement_limit),
+        _ => driver.with_state(|state| state.members[&member.id()].statement_limit),
     }
 }
 
@@ -48,7 +48,7 @@ async fn refresh(driver: &Driver, member: &Member) -> Option<usize> {
 ///
 /// # Errors
 /// `ProgramLimit`, naming the member.
-pub(super) async fn check(leader: &Place, table: &Table, changes: &[RowChange]) -> Result<()> {
+pub(super) async fn check(leader: &MemberHandle, table: &Table, changes: &[RowChange]) -> Result<()> {
     // All members have the same engine.
     if leader.member.site.engine() != SiteEngine::Mysql {
         return Ok(());
@@ -56,7 +56,7 @@ pub(super) async fn check(leader: &Place, table: &Table, changes: &[RowChange]) 
     let driver = &*leader.driver;
     let Some(size) = changes.iter().filter_map(|change| statement_size(table, change)).max() else { return Ok(()) };
     let members: Vec<Arc<Member>> =
-        driver.look(|state| state.those(|_| true).map(|known| known.member.clone()).collect());
+        driver.with_state(|state| state.members_where(|_| true).map(|known| known.member.clone()).collect());
     let limits = join_all(members.iter().map(|member| refresh(driver, member))).await;
     let known = members.iter().zip(limits).filter_map(|(member, limit)| Some((limit?, member.name.as_str())));
     match known.min() {

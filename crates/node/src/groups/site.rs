@@ -4,9 +4,9 @@
 //! stops.
 
 use super::branch::GroupBranch;
-use super::driver::{State, unavailable};
-use super::leader::{Leader, Place, Seat};
-use super::supervise::{self, Setup, Supervised};
+use super::driver::{DriverState, unavailable};
+use super::leader::{Leader, LeaderSlot, MemberHandle};
+use super::supervise::{self, DriverSetup, SupervisedGroup};
 use super::{Setting, election, roster, status};
 use crate::time::wall_clock;
 use atoll_macros::dyn_async;
@@ -14,7 +14,7 @@ use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Result, Row, Site as De
 use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
-    Branch, BranchOptions, Capacity, Finished, FragmentStatistics, Isolation, ParticipantId, PreparedName,
+    Branch, BranchOptions, Capacity, FinishOutcome, FragmentStatistics, Isolation, ParticipantId, PreparedName,
     ReadConsistency, Replica, Site, SiteTable,
 };
 use atoll_protocol::group::Progress;
@@ -28,7 +28,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// Time that a follower has to catch up before a read or after a purge.
-pub(super) const CATCH_UP: Duration = Duration::from_secs(1);
+pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time that a clean shutdown waits for the watermarks to be stored.
 const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -36,22 +36,22 @@ const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct GroupSite {
     id: SiteId,
     name: String,
-    seat: Arc<Seat>,
-    supervised: Arc<Supervised>,
+    leader_slot: Arc<LeaderSlot>,
+    supervised: Arc<SupervisedGroup>,
     /// The smallest capacity among the members.
     capacity: Mutex<Option<Capacity>>,
     is_dropped: AtomicBool,
     /// Round-robin counter for follower reads.
-    turn: AtomicUsize,
+    next_follower: AtomicUsize,
 }
 
 impl GroupSite {
     /// Creates a group that does not serve yet.
     pub(crate) fn new(definition: &Definition) -> Arc<GroupSite> {
-        let supervised = Arc::new(Supervised {
+        let supervised = Arc::new(SupervisedGroup {
             setup: watch::Sender::new(None),
             driver: Mutex::new(Err(unavailable(&definition.name, "it has not started"))),
-            wanted: watch::Sender::new(None),
+            requested_leader: watch::Sender::new(None),
             stopped: Default::default(),
             roster: Arc::default(),
             epochs: Arc::default(),
@@ -62,59 +62,59 @@ impl GroupSite {
         Arc::new(GroupSite {
             id: definition.id,
             name: definition.name.clone(),
-            seat: Arc::new(Seat::new()),
+            leader_slot: Arc::new(LeaderSlot::new()),
             supervised,
             capacity: Mutex::default(),
             is_dropped: AtomicBool::new(false),
-            turn: AtomicUsize::new(0),
+            next_follower: AtomicUsize::new(0),
         })
     }
 
     /// Starts, reconfigures or stops the group to match a committed catalog.
-    pub(crate) fn follow(&self, node: &Setting, catalog: &Arc<Catalog>) {
+    pub(crate) fn apply_catalog(&self, node: &Setting, catalog: &Arc<Catalog>) {
         *self.supervised.latest_catalog.lock() = catalog.clone();
-        let has_begun = self.supervised.setup.borrow().is_some();
-        let Some(setup) = Setup::new(node.clone(), catalog.clone(), self.id, self.seat.clone()) else {
-            if has_begun {
+        let has_started = self.supervised.setup.borrow().is_some();
+        let Some(setup) = DriverSetup::new(node.clone(), catalog.clone(), self.id, self.leader_slot.clone()) else {
+            if has_started {
                 self.is_dropped.store(true, Ordering::Relaxed);
                 self.stop();
             }
             return;
         };
-        if self.supervised.setup.borrow().as_ref().is_some_and(|known| known.is_like(&setup)) {
+        if self.supervised.setup.borrow().as_ref().is_some_and(|known| known.is_equivalent(&setup)) {
             return;
         }
         let capacities = setup.members.iter().filter_map(|member| node.sites.upgrade()?.capacity(*member));
         *self.capacity.lock() = capacities.min_by_key(|capacity| capacity.branches);
         self.supervised.setup.send_replace(Some(Arc::new(setup)));
-        if !has_begun {
-            self.seat.expect();
-            tokio::spawn(supervise::run(self.supervised.clone(), self.seat.clone()));
+        if !has_started {
+            self.leader_slot.expect_leader();
+            tokio::spawn(supervise::run(self.supervised.clone(), self.leader_slot.clone()));
         }
     }
 
-    pub(super) fn supervised(&self) -> &Supervised {
+    pub(super) fn supervised(&self) -> &SupervisedGroup {
         &self.supervised
     }
 
     /// Stores the members' watermarks before a clean shutdown. On failure, the slightly older stored ones remain.
     pub(crate) async fn record_watermarks(&self) {
         if let Ok(driver) = self.supervised.current_driver() {
-            let _ = timeout(RECORD_TIMEOUT, roster::record_once(&self.supervised, &driver)).await;
+            let _ = timeout(RECORD_TIMEOUT, roster::persist_watermarks_once(&self.supervised, &driver)).await;
         }
     }
 
     /// Stops the group's driver permanently.
     pub(crate) fn stop(&self) {
         self.supervised.stopped.cancel();
-        self.seat.clear();
+        self.leader_slot.clear();
     }
 
     /// Returns the group's status, or `None` if it is not in the current catalog.
     pub(crate) fn info(&self) -> Option<GroupInfo> {
         let setup = self.supervised.setup.borrow().clone().filter(|_| !self.is_dropped.load(Ordering::Relaxed))?;
         let driver = self.supervised.driver.lock().clone();
-        let info = status::of(&setup, driver.as_deref(), &self.seat.now())?;
+        let info = status::group_info(&setup, driver.as_deref(), &self.leader_slot.status())?;
         Some(match self.supervised.blocked_by() {
             Some(error) => GroupInfo { problem: Some(error.message().to_owned()), ..info },
             None => info,
@@ -123,25 +123,26 @@ impl GroupSite {
 
     /// Implements [`atoll_ports::cluster::Cluster::elect`].
     pub(crate) async fn elect(&self, policy: Option<&str>) -> Result<GroupElection> {
-        election::elect(&*self.leader().await?, policy, &self.supervised.wanted).await
+        election::elect(&*self.leader().await?, policy, &self.supervised.requested_leader).await
     }
 
     pub(super) async fn leader(&self) -> Result<Arc<Leader>> {
-        let is_blocked = self.seat.is_vacant() && self.supervised.blocked_by().is_some();
-        if !is_blocked && let Some(Some(leader)) = self.supervised.stopped.run_until_cancelled(self.seat.leader()).await
+        let is_blocked = self.leader_slot.is_vacant() && self.supervised.blocked_by().is_some();
+        if !is_blocked
+            && let Some(Some(leader)) = self.supervised.stopped.run_until_cancelled(self.leader_slot.leader()).await
         {
             return Ok(leader);
         }
-        Err(self.outage())
+        Err(self.outage_error())
     }
 
     /// Returns an error that explains why the group has no leader.
-    fn outage(&self) -> Error {
+    fn outage_error(&self) -> Error {
         if let Some(error) = self.supervised.blocked_by() {
             return error;
         }
         if let Ok(driver) = self.supervised.current_driver()
-            && let Some(cause) = driver.look(status::too_few_with_data)
+            && let Some(cause) = driver.with_state(status::describe_data_loss)
         {
             let remedy = "Start the members that have the data. If it is lost, continue from the most advanced member";
             return self.supervised.loss_error(&driver.setup.group, &cause, remedy);
@@ -152,24 +153,31 @@ impl GroupSite {
 
     /// Returns the current or most recent leader.
     fn last_leader(&self) -> Option<Arc<Leader>> {
-        self.seat.now().leader
+        self.leader_slot.status().leader
     }
 
     /// Returns a follower that has applied all committed entries, or `None` if the chosen one does not catch up in
     /// time.
-    async fn follower(&self, leader: &Leader) -> Option<Place> {
-        let Place { driver, member, .. } = &leader.place;
-        let choose = |state: &State| {
-            let is_fit = |k: &&super::driver::Known| k.is_well(driver.setup.options.patience) && state.lag(k) == 0;
-            let followers =
-                state.those(Progress::votes).filter(|known| known.member.id() != member.id()).filter(is_fit);
+    async fn follower(&self, leader: &Leader) -> Option<MemberHandle> {
+        let MemberHandle { driver, member, .. } = &leader.handle;
+        let choose = |state: &DriverState| {
+            let is_eligible = |k: &&super::driver::MemberState| {
+                k.is_healthy(driver.setup.options.failure_timeout) && state.lag(k) == 0
+            };
+            let followers = state
+                .members_where(Progress::votes)
+                .filter(|known| known.member.id() != member.id())
+                .filter(is_eligible);
             let followers: Vec<_> = followers.collect();
-            let chosen = followers.get(self.turn.fetch_add(1, Ordering::Relaxed) % followers.len().max(1))?;
-            Some(Place::new(driver.clone(), chosen.member.clone(), chosen.session.clone()))
+            let chosen = followers.get(self.next_follower.fetch_add(1, Ordering::Relaxed) % followers.len().max(1))?;
+            Some(MemberHandle::new(driver.clone(), chosen.member.clone(), chosen.session.clone()))
         };
-        let (place, committed) = driver.look(|state| Some((choose(state)?, state.log.committed())))?;
-        timeout(CATCH_UP, place.ask(driver.applied(place.member.id(), committed))).await.ok()?.ok()?;
-        Some(place)
+        let (handle, committed) = driver.with_state(|state| Some((choose(state)?, state.log.committed())))?;
+        timeout(CATCH_UP_TIMEOUT, handle.call(driver.wait_for_apply(handle.member.id(), committed)))
+            .await
+            .ok()?
+            .ok()?;
+        Some(handle)
     }
 }
 
@@ -200,7 +208,7 @@ impl Site for GroupSite {
     }
 
     fn is_down(&self) -> bool {
-        self.seat.is_abandoned()
+        self.leader_slot.is_abandoned()
     }
 
     fn capacity(&self) -> Option<Capacity> {
@@ -208,7 +216,7 @@ impl Site for GroupSite {
     }
 
     fn round_trip(&self) -> Option<Duration> {
-        self.last_leader()?.place.member.site.round_trip()
+        self.last_leader()?.handle.member.site.round_trip()
     }
 
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
@@ -220,26 +228,28 @@ impl Site for GroupSite {
         }
         if options.isolation == Isolation::Serializable {
             // Wait for inherited prepared transactions, because only their original leader tracked their read sets.
-            let are_ended = |_: &State| {
+            let all_resolved = |_: &DriverState| {
                 leader.inherited.iter().all(|name| !leader.prepared.lock().contains_key(name)).then_some(())
             };
-            let late = |_| unavailable(&self.name, "transactions of its previous leader are in doubt");
+            let timed_out = |_| unavailable(&self.name, "transactions of its previous leader are in doubt");
             leader
-                .place
-                .ask(async { Ok(timeout(BranchOptions::LOCK_TIMEOUT, leader.place.driver.until(are_ended)).await) })
+                .handle
+                .call(async {
+                    Ok(timeout(BranchOptions::LOCK_TIMEOUT, leader.handle.driver.wait_until(all_resolved)).await)
+                })
                 .await?
-                .map_err(late)?;
+                .map_err(timed_out)?;
         }
-        GroupBranch::begin(leader.place.clone(), Some(leader), options).await
+        GroupBranch::begin(leader.handle.clone(), Some(leader), options).await
     }
 
     async fn read(&self, at: &Replica, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
-        let place = &self.leader().await?.place;
-        place.ask(place.member.site.read(&place.member.copy(at), key, wanted)).await
+        let handle = &self.leader().await?.handle;
+        handle.call(handle.member.site.read(&handle.member.replica(at), key, wanted)).await
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
-        let known = self.last_leader().map(|leader| leader.place.member.site.statistics(fragment));
+        let known = self.last_leader().map(|leader| leader.handle.member.site.statistics(fragment));
         // Each member counts modifications separately, so return a new value every time rather than imply unchanged
         // content.
         FragmentStatistics { modifications: wall_clock().cast_unsigned(), ..known.unwrap_or_default() }
@@ -253,41 +263,45 @@ impl Site for GroupSite {
         }
         let leader = self.leader().await?;
         GroupBranch::purge(leader.clone(), fragment).await?;
-        let driver = &leader.place.driver;
-        let (members, committed) = driver
-            .look(|state| (state.those(|_| true).map(|k| k.member.id()).collect::<Vec<_>>(), state.log.committed()));
-        let applied =
-            timeout(CATCH_UP, try_join_all(members.into_iter().map(|member| driver.applied(member, committed)))).await;
+        let driver = &leader.handle.driver;
+        let (members, committed) = driver.with_state(|state| {
+            (state.members_where(|_| true).map(|k| k.member.id()).collect::<Vec<_>>(), state.log.committed())
+        });
+        let applied = timeout(
+            CATCH_UP_TIMEOUT,
+            try_join_all(members.into_iter().map(|member| driver.wait_for_apply(member, committed))),
+        )
+        .await;
         applied.ok().and_then(Result::ok).map(drop).ok_or_else(|| unavailable(&self.name, "a member is lagging"))
     }
 
-    fn answers_queries(&self) -> bool {
+    fn supports_query_pushdown(&self) -> bool {
         // Pushdown to an embedded member gains nothing here, because other nodes already send their queries to the
         // driver's node.
-        self.last_leader().is_some_and(|leader| leader.place.member.site.engine() != SiteEngine::Embedded)
+        self.last_leader().is_some_and(|leader| leader.handle.member.site.engine() != SiteEngine::Embedded)
     }
 
     fn statement(&self, query: &SiteQuery) -> Result<String> {
         let leader =
             self.last_leader().ok_or_else(|| Error::unsupported("cannot query a replica group that has no leader"))?;
-        let member = &leader.place.member;
-        member.site.statement(&query.clone().map_replicas(|at| Ok::<_, Error>(member.copy(&at)))?)
+        let member = &leader.handle.member;
+        member.site.statement(&query.clone().map_replicas(|at| Ok::<_, Error>(member.replica(&at)))?)
     }
 
     async fn tables(&self, schema: &str) -> Result<Vec<SiteTable>> {
-        self.leader().await?.place.member.site.tables(schema).await
+        self.leader().await?.handle.member.site.tables(schema).await
     }
 
     async fn waits(&self) -> Result<Vec<(u64, u64)>> {
-        let Some(leader) = self.seat.now().serving().cloned() else { return Ok(vec![]) };
-        leader.place.member.site.waits().await
+        let Some(leader) = self.leader_slot.status().serving().cloned() else { return Ok(vec![]) };
+        leader.handle.member.site.waits().await
     }
 
     async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
         while !self.is_dropped.load(Ordering::Relaxed) {
             let leader = self.leader().await?;
             let mut names: Vec<PreparedName> = leader.prepared.lock().keys().cloned().collect();
-            if !leader.place.over.is_cancelled() {
+            if !leader.handle.ended.is_cancelled() {
                 names.sort();
                 return Ok(names);
             }
@@ -295,13 +309,13 @@ impl Site for GroupSite {
         Ok(vec![])
     }
 
-    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<Finished> {
+    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
         while !self.is_dropped.load(Ordering::Relaxed) {
             match self.leader().await?.finish(name.clone(), commit).await {
                 Err(error) if error.kind() == ErrorKind::SerializationFailure => {}
                 finished => return finished,
             }
         }
-        Ok(Finished::Now)
+        Ok(FinishOutcome::Now)
     }
 }

@@ -1,15 +1,15 @@
 //! Status reporting for replica groups.
 
-use super::driver::{Driver, Known, State};
-use super::leader::Occupancy;
-use super::supervise::Setup;
+use super::driver::{Driver, DriverState, MemberState};
+use super::leader::LeaderStatus;
+use super::supervise::DriverSetup;
 use atoll_model::{Error, Site as Definition};
 use atoll_ports::group::{GroupInfo, MemberInfo, Role};
 use atoll_protocol::group::Progress;
 use std::time::Duration;
 
 /// Returns the status of a group for which only the definition is available. `cause` explains why.
-pub(crate) fn unknown(group: &Definition, why: &Error) -> Option<GroupInfo> {
+pub(crate) fn unavailable_info(group: &Definition, cause: &Error) -> Option<GroupInfo> {
     let options = group.group()?;
     let commit_quorum = options.quorum.size(options.members.len());
     let member = |name: &String| MemberInfo {
@@ -26,7 +26,7 @@ pub(crate) fn unknown(group: &Definition, why: &Error) -> Option<GroupInfo> {
     Some(GroupInfo {
         site: group.id,
         name: group.name.clone(),
-        problem: Some(in_words(why)),
+        problem: Some(error_text(cause)),
         leader: None,
         leader_since: None,
         elections: 0,
@@ -42,16 +42,22 @@ pub(crate) fn unknown(group: &Definition, why: &Error) -> Option<GroupInfo> {
 }
 
 /// Returns a group's status, given its driver or the reason why it has none.
-pub(super) fn of(setup: &Setup, driver: Result<&Driver, &Error>, seat: &Occupancy) -> Option<GroupInfo> {
+pub(super) fn group_info(
+    setup: &DriverSetup,
+    driver: Result<&Driver, &Error>,
+    leader_status: &LeaderStatus,
+) -> Option<GroupInfo> {
     let driver = match driver {
         Ok(driver) => driver,
-        Err(why) => return Some(GroupInfo { elections: seat.elections, ..unknown(&setup.group, why)? }),
+        Err(cause) => {
+            return Some(GroupInfo { elections: leader_status.elections, ..unavailable_info(&setup.group, cause)? });
+        }
     };
-    let leader = seat.serving();
-    Some(driver.look(|state| {
-        let (log, leads) = (&state.log, leader.map(|leader| leader.place.member.id()));
+    let leader = leader_status.serving();
+    Some(driver.with_state(|state| {
+        let (log, leads) = (&state.log, leader.map(|leader| leader.handle.member.id()));
         let problem = match leader {
-            _ if !log.has_quorum() => Some(too_few(state)),
+            _ if !log.has_quorum() => Some(describe_missing_quorum(state)),
             None => Some("a leader is being elected".to_owned()),
             Some(_) => None,
         };
@@ -59,31 +65,31 @@ pub(super) fn of(setup: &Setup, driver: Result<&Driver, &Error>, seat: &Occupanc
             site: setup.group.id,
             name: setup.group.name.clone(),
             problem,
-            leader: leader.map(|leader| leader.place.member.name.clone()),
+            leader: leader.map(|leader| leader.handle.member.name.clone()),
             leader_since: leader.map(|leader| leader.since),
-            elections: seat.elections,
+            elections: leader_status.elections,
             epoch: driver.epoch,
             committed: log.committed(),
             quorum: setup.options.quorum.name().to_owned(),
-            commit_quorum: log.rule().commit_quorum(),
-            seal_quorum: log.rule().seal_quorum(),
+            commit_quorum: log.config().commit_quorum(),
+            seal_quorum: log.config().seal_quorum(),
             election: setup.options.election.clone(),
             in_doubt: state.in_doubt.len(),
             members: setup
-                .listed(state)
+                .ordered_members(state)
                 .into_iter()
-                .map(|known| member(state, known, leads == Some(known.member.id())))
+                .map(|member_state| member_info(state, member_state, leads == Some(member_state.member.id())))
                 .collect(),
         }
     }))
 }
 
-fn member(state: &State, known: &Known, leads: bool) -> MemberInfo {
-    let progress = state.log.progress(known.member.id()).cloned().unwrap_or_default();
+fn member_info(state: &DriverState, member_state: &MemberState, leads: bool) -> MemberInfo {
+    let progress = state.log.progress(member_state.member.id()).cloned().unwrap_or_default();
     // The leader commits entries locally before they are counted as applied.
-    let applied = if leads { state.log.committed() } else { known.applied };
+    let applied = if leads { state.log.committed() } else { member_state.applied };
     MemberInfo {
-        name: known.member.name.clone(),
+        name: member_state.member.name.clone(),
         role: match () {
             () if leads => Role::Leader,
             () if progress.votes() => Role::Follower,
@@ -91,50 +97,52 @@ fn member(state: &State, known: &Known, leads: bool) -> MemberInfo {
             () if progress.is_rebuilding() => Role::Rebuilding,
             () => Role::Down,
         },
-        problem: match &known.problem {
+        problem: match &member_state.problem {
             _ if progress.lacks_data() => Some("its data is lost or stale, and it must be rebuilt".to_owned()),
-            problem => problem.as_ref().map(in_words),
+            problem => problem.as_ref().map(error_text),
         },
         stored: progress.matched,
         applied,
         lag: state.log.committed().saturating_sub(applied),
-        latency: known.latency.filter(|_| progress.follows()),
-        uptime: known.up_since.map_or(Duration::ZERO, |since| since.elapsed()),
-        crashes: known.crashes,
+        latency: member_state.latency.filter(|_| progress.follows()),
+        uptime: member_state.up_since.map_or(Duration::ZERO, |since| since.elapsed()),
+        crashes: member_state.crashes,
     }
 }
 
 /// Describes the members of a group that cannot open because some of them have lost data. Returns `None` for any other
 /// group.
-pub(super) fn too_few_with_data(state: &State) -> Option<String> {
-    let rule = state.log.rule();
+pub(super) fn describe_data_loss(state: &DriverState) -> Option<String> {
+    let rule = state.log.config();
     if state.log.adopted_from().is_some() || !rule.members.iter().any(|member| state.lacks_data(*member)) {
         return None;
     }
-    let describe = |known: &Known| {
-        let condition = match state.log.progress(known.member.id()) {
+    let describe = |member_state: &MemberState| {
+        let condition = match state.log.progress(member_state.member.id()) {
             Some(progress) if progress.lacks_data() => "has lost data",
             Some(progress) if progress.is_sealed_voter() => "has its data",
             _ => "does not respond",
         };
-        format!("member \"{}\" {condition}", known.member.name)
+        format!("member \"{}\" {condition}", member_state.member.name)
     };
     let members: Vec<String> = rule.members.iter().filter_map(|id| state.members.get(id)).map(describe).collect();
     Some(format!("it needs {} members with intact data to open; {}", rule.seal_quorum(), members.join(", ")))
 }
 
 /// Describes why the group has no quorum.
-pub(super) fn too_few(state: &State) -> String {
-    if let Some(cause) = too_few_with_data(state) {
+pub(super) fn describe_missing_quorum(state: &DriverState) -> String {
+    if let Some(cause) = describe_data_loss(state) {
         return cause;
     }
-    let (rule, missing) = (state.log.rule(), state.those(|progress: &Progress| !progress.votes()));
+    let (rule, missing) = (state.log.config(), state.members_where(|progress: &Progress| !progress.votes()));
     if state.log.adopted_from().is_none() {
-        let silent = missing.filter(|known| known.problem.is_some()).map(|known| known.member.name.as_str());
+        let silent = missing
+            .filter(|member_state| member_state.problem.is_some())
+            .map(|member_state| member_state.member.name.as_str());
         let silent = silent.map(|name| format!("; {name} does not respond")).collect::<String>();
         return format!("it needs {} reachable members with intact data to open{silent}", rule.seal_quorum());
     }
-    let missing: Vec<&str> = missing.map(|known| known.member.name.as_str()).collect();
+    let missing: Vec<&str> = missing.map(|member_state| member_state.member.name.as_str()).collect();
     format!(
         "a commit requires {} of its {} members, and these are unavailable: {}",
         rule.commit_quorum(),
@@ -143,7 +151,7 @@ pub(super) fn too_few(state: &State) -> String {
     )
 }
 
-fn in_words(error: &Error) -> String {
+fn error_text(error: &Error) -> String {
     match error.hint_text().filter(|_| error.kind() != atoll_model::ErrorKind::SiteUnavailable) {
         Some(hint) => format!("{}. {hint}", error.message()),
         None => error.message().to_owned(),

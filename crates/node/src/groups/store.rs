@@ -14,7 +14,7 @@
 //! Invariant: a transaction that changes the log has locked the promise row and found its own epoch there. A write from
 //! an older epoch therefore either completes before a seal or has no effect.
 
-use super::entry::{self, Batch, Mark, damaged};
+use super::entry::{self, Batch, CommitMarker, corruption_error};
 use crate::rows;
 use atoll_model::{
     ClusterId, Column, ColumnId, Error, ErrorKind, FragmentId, Fragmentation, OnReplicaDown, ReadBalance, RelationId,
@@ -22,7 +22,7 @@ use atoll_model::{
 };
 use atoll_ports::group::RESTORE_COUNT;
 use atoll_ports::site::{Branch, BranchOptions, KeyRange, LockMode, LockWait, Replica, RowChange, ScanRequest, Site};
-use atoll_protocol::group::{Epoch, History, Index, MemberLog, Standing};
+use atoll_protocol::group::{Epoch, History, Index, MemberLog, MemberRole};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::de::DeserializeOwned;
@@ -33,11 +33,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of bytes of a batch per row, well within the servers' packet limits.
-const PIECE: usize = 256 << 10;
+const MAX_PIECE_BYTES: usize = 256 << 10;
 /// Number of bytes of batches read or stored at a time, unless a single batch is larger.
-pub(super) const PORTION: usize = 4 << 20;
+pub(super) const MAX_TRANSFER_BYTES: usize = 4 << 20;
 /// Number of rows read or deleted at a time.
-const ROWS: usize = 128;
+const CHUNK_ROWS: usize = 128;
 /// Lock timeout for a member's internal transactions, which are retried.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A restore count that no store has. It marks a member that a probe found rolled back.
@@ -68,7 +68,7 @@ pub(super) struct Owner {
 pub(super) struct Promise {
     owner: Owner,
     epoch: Epoch,
-    pub(super) standing: Standing,
+    pub(super) standing: MemberRole,
     pub(super) history: History,
     pub(super) trimmed: Index,
 }
@@ -77,8 +77,8 @@ impl Promise {
     fn check(&self, epoch: Epoch) -> Result<()> {
         match self.epoch.cmp(&epoch) {
             Ordering::Equal => Ok(()),
-            Ordering::Greater => Err(fenced()),
-            Ordering::Less => Err(damaged("the promised epoch was lost")),
+            Ordering::Greater => Err(fenced_error()),
+            Ordering::Less => Err(corruption_error("the promised epoch was lost")),
         }
     }
 }
@@ -109,18 +109,18 @@ pub(crate) fn log_fragment(group: SiteId) -> FragmentId {
 }
 
 /// The log table on one member.
-pub(super) struct Store {
+pub(super) struct MemberStore {
     site: Arc<dyn Site>,
-    at: Replica,
+    replica: Replica,
     owner: Owner,
 }
 
-impl Store {
-    pub(super) fn new(site: Arc<dyn Site>, owner: Owner, id: RelationId, group: &str) -> Store {
+impl MemberStore {
+    pub(super) fn new(site: Arc<dyn Site>, owner: Owner, id: RelationId, group: &str) -> MemberStore {
         // Only embedded sites need a declared primary key to reject duplicates. On external databases it would cost an
         // extra value lock.
         let table = table(id, group, site.engine() == SiteEngine::Embedded);
-        Store { at: Replica { site: owner.member, fragment: log_fragment(owner.group), table }, site, owner }
+        MemberStore { replica: Replica { site: owner.member, fragment: log_fragment(owner.group), table }, site, owner }
     }
 
     /// Begins an internal transaction on the member.
@@ -129,7 +129,7 @@ impl Store {
     }
 
     /// Begins a read-only transaction on the member.
-    pub(super) async fn read(&self) -> Result<Arc<dyn Branch>> {
+    pub(super) async fn begin_read_only(&self) -> Result<Arc<dyn Branch>> {
         self.site.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await
     }
 
@@ -138,7 +138,7 @@ impl Store {
     /// # Errors
     /// `DuplicateTable` if the table belongs to another member or cluster.
     pub(super) async fn exists(&self) -> Result<bool> {
-        match self.get::<Promise>(&*self.read().await?, Kind::Promise).await {
+        match self.get::<Promise>(&*self.begin_read_only().await?, Kind::Promise).await {
             Ok(Some(promise)) => self.check_owner(&promise).map(|()| true),
             Ok(None) => Ok(false),
             Err(error) if matches!(error.kind(), ErrorKind::UndefinedTable | ErrorKind::InvalidCatalog) => Ok(false),
@@ -147,9 +147,9 @@ impl Store {
     }
 
     /// Creates the table with an empty log. Returns the uncommitted transaction.
-    pub(super) async fn create(&self, epoch: Epoch, standing: Standing) -> Result<Arc<dyn Branch>> {
+    pub(super) async fn create(&self, epoch: Epoch, standing: MemberRole) -> Result<Arc<dyn Branch>> {
         let branch = self.begin().await?;
-        branch.define(&self.at, None).await?;
+        branch.define(&self.replica, None).await?;
         let promise = Promise { owner: self.owner, epoch, standing, history: History::default(), trimmed: 0 };
         let mut rows = vec![
             row(Kind::Promise, 0, 0, entry::encode(&promise)?),
@@ -160,13 +160,13 @@ impl Store {
         if count != 0 {
             rows.push(row(Kind::RestoreCount, 0, 0, entry::encode(&count)?));
         }
-        branch.apply(&self.at, rows.into_iter().map(RowChange::Insert).collect()).await?;
+        branch.apply(&self.replica, rows.into_iter().map(RowChange::Insert).collect()).await?;
         Ok(branch)
     }
 
     /// Removes the table.
     pub(super) async fn purge(&self) -> Result<()> {
-        self.site.purge(self.at.fragment).await
+        self.site.purge(self.replica.fragment).await
     }
 
     fn check_owner(&self, promise: &Promise) -> Result<()> {
@@ -174,7 +174,7 @@ impl Store {
             return Ok(());
         }
         let is_ours = promise.owner.cluster == self.owner.cluster;
-        Err(shared_with(if is_ours { "another member" } else { "another Atoll cluster" }))
+        Err(shared_location_error(if is_ours { "another member" } else { "another Atoll cluster" }))
     }
 
     /// Makes the member promise to reject older epochs, and returns its log state.
@@ -186,7 +186,7 @@ impl Store {
         let (old, promise) = self.lock::<Promise>(&*branch, Kind::Promise).await?;
         self.check_owner(&promise)?;
         if promise.epoch > epoch {
-            return Err(fenced());
+            return Err(fenced_error());
         }
         self.replace(&*branch, old, &Promise { epoch, ..promise.clone() }).await?;
         // The lock excludes appends, so a new snapshot sees the end of the log.
@@ -197,7 +197,7 @@ impl Store {
     }
 
     async fn log(&self, branch: &dyn Branch, promise: Promise) -> Result<MemberLog> {
-        let newest = ScanRequest { reverse: true, limit: Some(1), ..keys(all_of(Kind::Batch)) };
+        let newest = ScanRequest { reverse: true, limit: Some(1), ..keys(kind_range(Kind::Batch)) };
         let newest = self.scan(branch, newest)?.try_collect::<Vec<_>>().await?;
         let Promise { standing, history, trimmed, .. } = promise;
         Ok(MemberLog { standing, history, trimmed, last: newest.first().map_or(0, |key| number(key, 1)).max(trimmed) })
@@ -205,10 +205,10 @@ impl Store {
 
     /// Reads the state of a member that has the table.
     pub(super) async fn inspect(&self) -> Result<Inspection> {
-        let branch = self.read().await?;
+        let branch = self.begin_read_only().await?;
         // Read this before the promise, so that nothing it covers was applied under a later promise.
         let applied = self.applied(&*branch).await?;
-        let promise = self.get::<Promise>(&*branch, Kind::Promise).await?.ok_or_else(lost)?;
+        let promise = self.get::<Promise>(&*branch, Kind::Promise).await?.ok_or_else(missing_table_error)?;
         let (epoch, is_marked_stale) = (promise.epoch, self.is_marked_stale(&*branch).await?);
         Ok(Inspection { epoch, log: self.log(&*branch, promise).await?, applied, is_marked_stale })
     }
@@ -224,15 +224,15 @@ impl Store {
         if self.site.engine() != SiteEngine::Embedded {
             return Ok(0);
         }
-        let at = Replica { fragment: RESTORE_COUNT, ..self.at.clone() };
+        let at = Replica { fragment: RESTORE_COUNT, ..self.replica.clone() };
         Ok(branch.get(&at, &key(Kind::RestoreCount, 0, 0)).await?.map_or(0, |row| number(&row, 0)))
     }
 
     async fn record_restore_count(&self, branch: &dyn Branch, count: u64) -> Result<()> {
         let old = self.lock_row(branch, key(Kind::RestoreCount, 0, 0)).await?;
         let new = row(Kind::RestoreCount, 0, 0, entry::encode(&count)?);
-        let changes = rows::change(old, Some(new)).into_iter().collect();
-        branch.apply(&self.at, changes).await
+        let changes = rows::row_change(old, Some(new)).into_iter().collect();
+        branch.apply(&self.replica, changes).await
     }
 
     /// Makes a sealed member with complete rows a voter, although it may have lost batches.
@@ -247,26 +247,29 @@ impl Store {
             trimmed = applied.index;
             self.advance(&*branch, applied, Applied { index: trimmed, checkpoint: trimmed }).await?;
         }
-        self.amend(&*branch, epoch, |promise| (promise.standing, promise.trimmed) = (Standing::Voter, trimmed)).await
+        self.update_promise_and_commit(&*branch, epoch, |promise| {
+            (promise.standing, promise.trimmed) = (MemberRole::Voter, trimmed)
+        })
+        .await
     }
 
     /// Locks the promise and checks its epoch, so that `branch` may change the log or the promise.
     ///
     /// # Errors
     /// `CoordinatorChanged` if a later epoch was promised.
-    async fn enter(&self, branch: &dyn Branch, epoch: Epoch) -> Result<(Row, Promise)> {
+    async fn lock_promise(&self, branch: &dyn Branch, epoch: Epoch) -> Result<(Row, Promise)> {
         let (row, promise) = self.lock::<Promise>(branch, Kind::Promise).await?;
         promise.check(epoch).map(|()| (row, promise))
     }
 
     /// Changes the promise, and commits the branch.
-    pub(super) async fn amend(
+    pub(super) async fn update_promise_and_commit(
         &self,
         branch: &dyn Branch,
         epoch: Epoch,
         change: impl FnOnce(&mut Promise),
     ) -> Result<()> {
-        let (old, mut promise) = self.enter(branch, epoch).await?;
+        let (old, mut promise) = self.lock_promise(branch, epoch).await?;
         change(&mut promise);
         self.replace(branch, old, &promise).await?;
         branch.commit().await.map(drop)
@@ -275,36 +278,36 @@ impl Store {
     /// Deletes the batches after index `keep`, and stores the history of those that will follow.
     pub(super) async fn align(&self, epoch: Epoch, keep: Index, history: History) -> Result<()> {
         let branch = self.begin().await?;
-        self.enter(&*branch, epoch).await?;
+        self.lock_promise(&*branch, epoch).await?;
         branch.begin_statement();
         let tail = self.scan(&*branch, keys(batches(keep + 1, Index::MAX >> 1)))?.try_collect::<Vec<_>>().await?;
         self.delete(&*branch, &tail).await?;
-        self.amend(&*branch, epoch, |promise| promise.history = history).await
+        self.update_promise_and_commit(&*branch, epoch, |promise| promise.history = history).await
     }
 
     /// Appends batches to the log.
     pub(super) async fn append(&self, epoch: Epoch, batches: &[Batch]) -> Result<()> {
         let pieces = batches.iter().flat_map(|batch| {
             let piece = |(bytes, piece): (&[u8], u64)| row(Kind::Batch, batch.index, piece, bytes.to_vec());
-            batch.body.chunks(PIECE).zip(0..).map(piece).map(RowChange::Insert)
+            batch.body.chunks(MAX_PIECE_BYTES).zip(0..).map(piece).map(RowChange::Insert)
         });
         let pieces = pieces.collect();
         let branch = self.begin().await?;
-        self.enter(&*branch, epoch).await?;
-        branch.apply(&self.at, pieces).await?;
+        self.lock_promise(&*branch, epoch).await?;
+        branch.apply(&self.replica, pieces).await?;
         branch.commit().await.map(drop)
     }
 
     /// Returns the batches from `first` to `last`: at least one, and at most about [`MAX_TRANSFER_BYTES`] bytes.
     pub(super) async fn batches(&self, first: Index, last: Index) -> Result<Vec<Batch>> {
-        let branch = self.read().await?;
+        let branch = self.begin_read_only().await?;
         // Limit the range, because some engines read the whole requested range ahead.
-        let mut rows = self.scan(&*branch, whole(batches(first, last.min(first + 1023))))?;
+        let mut rows = self.scan(&*branch, scan_full_rows(batches(first, last.min(first + 1023))))?;
         let (mut found, mut bytes) = (Vec::<Vec<u8>>::new(), 0);
         while let Some(row) = rows.try_next().await? {
             let (next, piece) = (first + found.len() as u64, body(&row));
             match (number(&row, 1), number(&row, 2), found.last_mut()) {
-                (_, 0, _) if bytes >= PORTION => break,
+                (_, 0, _) if bytes >= MAX_TRANSFER_BYTES => break,
                 (index, 0, _) if index == next => found.push(piece.to_vec()),
                 (index, 1.., Some(begun)) if index + 1 == next => begun.extend_from_slice(piece),
                 _ => break,
@@ -312,7 +315,7 @@ impl Store {
             bytes += piece.len();
         }
         if found.is_empty() {
-            return Err(damaged(format!("batch {first} is missing")));
+            return Err(corruption_error(format!("batch {first} is missing")));
         }
         Ok(found.into_iter().zip(first..).map(|(body, index)| Batch { index, body: body.into() }).collect())
     }
@@ -321,12 +324,12 @@ impl Store {
     pub(super) async fn collect_garbage(&self, from: Index) -> Result<Index> {
         let branch = self.begin().await?;
         let trimmed = self.get::<Promise>(&*branch, Kind::Promise).await?.map_or(0, |promise| promise.trimmed);
-        let some = ScanRequest { limit: Some(8 * ROWS), ..keys(batches(from + 1, trimmed.max(from + 1))) };
-        let mut garbage = self.scan(&*branch, some)?.try_collect::<Vec<_>>().await?;
+        let request = ScanRequest { limit: Some(8 * CHUNK_ROWS), ..keys(batches(from + 1, trimmed.max(from + 1))) };
+        let mut garbage = self.scan(&*branch, request)?.try_collect::<Vec<_>>().await?;
         garbage.retain(|key| number(key, 1) <= trimmed);
         self.delete(&*branch, &garbage).await?;
         branch.commit().await?;
-        Ok(garbage.get(8 * ROWS - 1).map_or(trimmed, |key| number(key, 1) - 1))
+        Ok(garbage.get(8 * CHUNK_ROWS - 1).map_or(trimmed, |key| number(key, 1) - 1))
     }
 
     /// Makes a durable write to check that the member is writable and still in `epoch`. Returns the new probe count.
@@ -335,14 +338,14 @@ impl Store {
     /// stale.
     pub(super) async fn probe(&self, epoch: Epoch, previous: i64) -> Result<i64> {
         let branch = self.begin().await?;
-        let old = self.lock_row(&*branch, key(Kind::Probe, 0, 0)).await?.ok_or_else(lost)?;
-        self.get::<Promise>(&*branch, Kind::Promise).await?.ok_or_else(lost)?.check(epoch)?;
+        let old = self.lock_row(&*branch, key(Kind::Probe, 0, 0)).await?.ok_or_else(missing_table_error)?;
+        self.get::<Promise>(&*branch, Kind::Promise).await?.ok_or_else(missing_table_error)?.check(epoch)?;
         // The row is empty before the first probe.
         let count = entry::decode::<i64>(body(&old)).unwrap_or(0);
         if count < previous {
             self.record_restore_count(&*branch, ROLLED_BACK).await?;
             branch.commit().await?;
-            return Err(damaged("the member was rolled back to an older state"));
+            return Err(corruption_error("the member was rolled back to an older state"));
         }
         self.replace(&*branch, old, &(count + 1)).await?;
         branch.commit().await.map(|_| count + 1)
@@ -350,7 +353,7 @@ impl Store {
 
     /// Returns the applied position that `branch` sees.
     pub(super) async fn applied(&self, branch: &dyn Branch) -> Result<Applied> {
-        self.get(branch, Kind::Applied).await?.ok_or_else(lost)
+        self.get(branch, Kind::Applied).await?.ok_or_else(missing_table_error)
     }
 
     /// Advances [`Applied`] in `branch`. Fails if it no longer equals `from`.
@@ -364,29 +367,33 @@ impl Store {
 
     /// Inserts commit markers. Waits for any transaction that has inserted one of them, and fails if that transaction
     /// commits.
-    pub(super) async fn mark(&self, branch: &dyn Branch, marks: &[Mark]) -> Result<()> {
-        let insert = |mark: &Mark| RowChange::Insert(row(Kind::Mark, mark.epoch, mark.number, vec![]));
-        branch.apply(&self.at, marks.iter().map(insert).collect()).await
+    pub(super) async fn mark(&self, branch: &dyn Branch, marks: &[CommitMarker]) -> Result<()> {
+        let insert = |mark: &CommitMarker| RowChange::Insert(row(Kind::Mark, mark.epoch, mark.number, vec![]));
+        branch.apply(&self.replica, marks.iter().map(insert).collect()).await
     }
 
     /// Deletes commit markers and returns those that existed.
-    pub(super) async fn unmark(&self, branch: &dyn Branch, marks: &[Mark]) -> Result<Vec<Mark>> {
+    pub(super) async fn delete_markers(
+        &self,
+        branch: &dyn Branch,
+        marks: &[CommitMarker],
+    ) -> Result<Vec<CommitMarker>> {
         let keys: Vec<_> = marks.iter().map(|mark| key(Kind::Mark, mark.epoch, mark.number)).collect();
-        Ok(self.delete_some(branch, &keys).await?.iter().map(|key| mark(key)).collect())
+        Ok(self.delete_chunk(branch, &keys).await?.iter().map(|key| mark(key)).collect())
     }
 
     /// Returns the commit markers that `branch` sees.
-    pub(super) async fn marks(&self, branch: &dyn Branch) -> Result<Vec<Mark>> {
-        self.scan(branch, keys(all_of(Kind::Mark)))?.map_ok(|key| mark(&key)).try_collect().await
+    pub(super) async fn marks(&self, branch: &dyn Branch) -> Result<Vec<CommitMarker>> {
+        self.scan(branch, keys(kind_range(Kind::Mark)))?.map_ok(|key| mark(&key)).try_collect().await
     }
 
     /// Returns the fragments that `branch` sees, each with its logged table definition.
     pub(super) async fn definitions(&self, branch: &dyn Branch) -> Result<Vec<(FragmentId, String)>> {
         let read = |row: Result<Row>| {
             let row = row?;
-            Ok((FragmentId(u32::try_from(number(&row, 1)).map_err(damaged)?), entry::decode(body(&row))?))
+            Ok((FragmentId(u32::try_from(number(&row, 1)).map_err(corruption_error)?), entry::decode(body(&row))?))
         };
-        self.scan(branch, whole(all_of(Kind::Definition)))?.map(read).try_collect().await
+        self.scan(branch, scan_full_rows(kind_range(Kind::Definition)))?.map(read).try_collect().await
     }
 
     /// Records a fragment's table definition, or deletes it if `table` is `None`. Returns true if there was one before.
@@ -394,56 +401,56 @@ impl Store {
         let old = self.lock_row(branch, key(Kind::Definition, fragment.0.into(), 0)).await?;
         let new = table.map(|table| entry::encode(&table)).transpose()?;
         let had_one = old.is_some();
-        let change = rows::change(old, new.map(|body| row(Kind::Definition, fragment.0.into(), 0, body)));
-        branch.apply(&self.at, change.into_iter().collect()).await?;
+        let change = rows::row_change(old, new.map(|body| row(Kind::Definition, fragment.0.into(), 0, body)));
+        branch.apply(&self.replica, change.into_iter().collect()).await?;
         Ok(had_one)
     }
 
     async fn get<T: DeserializeOwned>(&self, branch: &dyn Branch, kind: Kind) -> Result<Option<T>> {
-        branch.get(&self.at, &key(kind, 0, 0)).await?.map(|row| entry::decode(body(&row))).transpose()
+        branch.get(&self.replica, &key(kind, 0, 0)).await?.map(|row| entry::decode(body(&row))).transpose()
     }
 
     async fn lock<T: DeserializeOwned>(&self, branch: &dyn Branch, kind: Kind) -> Result<(Row, T)> {
-        let row = self.lock_row(branch, key(kind, 0, 0)).await?.ok_or_else(lost)?;
+        let row = self.lock_row(branch, key(kind, 0, 0)).await?.ok_or_else(missing_table_error)?;
         let value = entry::decode(body(&row))?;
         Ok((row, value))
     }
 
     async fn lock_row(&self, branch: &dyn Branch, key: Vec<Value>) -> Result<Option<Row>> {
-        let mut locked = branch.lock(&self.at, &[key], LockMode::Exclusive, LockWait::Wait).await?;
+        let mut locked = branch.lock(&self.replica, &[key], LockMode::Exclusive, LockWait::Wait).await?;
         Ok(locked.pop().and_then(|locked| locked.row))
     }
 
     async fn replace(&self, branch: &dyn Branch, old: Row, value: &(impl Serialize + Sync)) -> Result<()> {
         let new = old[..3].iter().cloned().chain([Value::Bytea(entry::encode(value)?)]).collect();
-        branch.apply(&self.at, vec![RowChange::Update { old, new }]).await
+        branch.apply(&self.replica, vec![RowChange::Update { old, new }]).await
     }
 
     /// Deletes rows in chunks, because they may be large.
     async fn delete(&self, branch: &dyn Branch, keys: &[Vec<Value>]) -> Result<()> {
-        for keys in keys.chunks(ROWS) {
-            self.delete_some(branch, keys).await?;
+        for keys in keys.chunks(CHUNK_ROWS) {
+            self.delete_chunk(branch, keys).await?;
         }
         Ok(())
     }
 
     /// Deletes rows in one call, and returns the keys of those that existed.
-    async fn delete_some(&self, branch: &dyn Branch, keys: &[Vec<Value>]) -> Result<Vec<Vec<Value>>> {
+    async fn delete_chunk(&self, branch: &dyn Branch, keys: &[Vec<Value>]) -> Result<Vec<Vec<Value>>> {
         if keys.is_empty() {
             return Ok(vec![]);
         }
-        let locked = branch.lock(&self.at, keys, LockMode::Exclusive, LockWait::Wait).await?;
+        let locked = branch.lock(&self.replica, keys, LockMode::Exclusive, LockWait::Wait).await?;
         let rows: Vec<Row> = locked.into_iter().filter_map(|locked| locked.row).collect();
         let found = rows.iter().map(|row| row[..3].to_vec()).collect();
-        branch.apply(&self.at, rows.into_iter().map(RowChange::Delete).collect()).await?;
+        branch.apply(&self.replica, rows.into_iter().map(RowChange::Delete).collect()).await?;
         Ok(found)
     }
 
     fn scan(&self, branch: &dyn Branch, request: ScanRequest) -> Result<BoxStream<'static, Result<Row>>> {
-        let (table, columns) = (self.at.table.clone(), request.columns.len());
-        let rows = branch.scan(&self.at, request)?.map(move |batch| {
+        let (table, columns) = (self.replica.table.clone(), request.columns.len());
+        let rows = branch.scan(&self.replica, request)?.map(move |batch| {
             let types: Vec<&SqlType> = table.columns[..columns].iter().map(|column| &column.ty).collect();
-            Ok::<_, Error>(stream::iter(rows::of_batch(&batch?, &types)?.into_iter().map(Ok)))
+            Ok::<_, Error>(stream::iter(rows::from_batch(&batch?, &types)?.into_iter().map(Ok)))
         });
         Ok(rows.try_flatten().boxed())
     }
@@ -495,8 +502,8 @@ fn number(row: &[Value], at: usize) -> u64 {
     row[at].as_i64().unwrap_or_default().cast_unsigned()
 }
 
-fn mark(key: &[Value]) -> Mark {
-    Mark { epoch: number(key, 1), number: number(key, 2) }
+fn mark(key: &[Value]) -> CommitMarker {
+    CommitMarker { epoch: number(key, 1), number: number(key, 2) }
 }
 
 fn body(row: &Row) -> &[u8] {
@@ -506,7 +513,7 @@ fn body(row: &Row) -> &[u8] {
     }
 }
 
-fn all_of(kind: Kind) -> KeyRange {
+fn kind_range(kind: Kind) -> KeyRange {
     KeyRange::prefix(key(kind, 0, 0)[..1].to_vec())
 }
 
@@ -516,23 +523,23 @@ fn batches(first: Index, last: Index) -> KeyRange {
 }
 
 fn keys(range: KeyRange) -> ScanRequest {
-    ScanRequest { columns: vec![0, 1, 2], ..whole(range) }
+    ScanRequest { columns: vec![0, 1, 2], ..scan_full_rows(range) }
 }
 
-fn whole(range: KeyRange) -> ScanRequest {
-    ScanRequest { columns: vec![0, 1, 2, 3], index: None, range, reverse: false, limit: None, batch_size: ROWS }
+fn scan_full_rows(range: KeyRange) -> ScanRequest {
+    ScanRequest { columns: vec![0, 1, 2, 3], index: None, range, reverse: false, limit: None, batch_size: CHUNK_ROWS }
 }
 
-fn fenced() -> Error {
+fn fenced_error() -> Error {
     Error::new(ErrorKind::CoordinatorChanged, "a driver with a later epoch has sealed the member")
 }
 
-fn lost() -> Error {
-    damaged("the group's log table is missing")
+fn missing_table_error() -> Error {
+    corruption_error("the group's log table is missing")
 }
 
 /// Returns the error for a member whose tables are in the same location as another owner's.
-pub(super) fn shared_with(whom: &str) -> Error {
+pub(super) fn shared_location_error(whom: &str) -> Error {
     Error::new(ErrorKind::DuplicateTable, format!("site stores its tables in the same location as {whom}"))
         .hint("Each member needs its own server. Atoll clusters that share a server each need their own \"schema\".")
 }

@@ -2,9 +2,9 @@
 //!
 //! Invariant: no two drivers have the same epoch ([`super::epochs`]).
 
-use super::driver::{Driver, Known, State, unavailable};
+use super::driver::{Driver, DriverState, MemberState, unavailable};
 use super::epochs::Epochs;
-use super::leader::Seat;
+use super::leader::LeaderSlot;
 use super::member::Member;
 use super::repair::{self, Recovery};
 use super::rollback::{RollbackDetector, Watermarks};
@@ -13,7 +13,7 @@ use crate::term::Term;
 use atoll_model::{Catalog, ClusterId, Error, GroupOptions, Result, Site as Definition, SiteEngine, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Site};
 use atoll_protocol::election::nomination::Policy;
-use atoll_protocol::group::{self, Epoch, Rule};
+use atoll_protocol::group::{self, Epoch, QuorumConfig};
 use atoll_protocol::{Backoff, Incarnation};
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
@@ -24,7 +24,8 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 /// Backoff before restarting a failed driver.
-const RESTART: Backoff = Backoff { first: Duration::from_millis(100), most: Duration::from_secs(2) };
+const RESTART_BACKOFF: Backoff =
+    Backoff { initial_delay: Duration::from_millis(100), max_delay: Duration::from_secs(2) };
 
 /// The parts of the node that a driver uses.
 #[derive(Clone)]
@@ -37,36 +38,51 @@ pub(crate) struct Setting {
 }
 
 /// The immutable configuration of a driver.
-pub(super) struct Setup {
+pub(super) struct DriverSetup {
     pub(super) group: Arc<Definition>,
     pub(super) options: GroupOptions,
     pub(super) policy: Policy,
     /// The members, in the order of the definition.
     pub(super) members: Vec<SiteId>,
-    pub(super) seat: Arc<Seat>,
+    pub(super) leader_slot: Arc<LeaderSlot>,
     catalog: Arc<Catalog>,
     node: Setting,
 }
 
-impl Setup {
+impl DriverSetup {
     /// Builds the configuration for a group in `catalog`.
-    pub(super) fn new(node: Setting, catalog: Arc<Catalog>, group: SiteId, seat: Arc<Seat>) -> Option<Setup> {
-        let (members, group) = (catalog.stored_at(group), catalog.sites.get(&group)?.clone());
+    pub(super) fn new(
+        node: Setting,
+        catalog: Arc<Catalog>,
+        group: SiteId,
+        leader_slot: Arc<LeaderSlot>,
+    ) -> Option<DriverSetup> {
+        let (members, group) = (catalog.storage_sites(group), catalog.sites.get(&group)?.clone());
         let options = group.group()?;
-        Some(Setup { policy: options.election.parse().ok()?, group, options, members, seat, catalog, node })
+        Some(DriverSetup {
+            policy: options.election.parse().ok()?,
+            group,
+            options,
+            members,
+            leader_slot,
+            catalog,
+            node,
+        })
     }
 
     /// Returns true if a driver would behave the same with either configuration.
-    pub(super) fn is_like(&self, other: &Setup) -> bool {
+    pub(super) fn is_equivalent(&self, other: &DriverSetup) -> bool {
         self.group == other.group
             && self.members.iter().all(|id| self.catalog.sites.get(id) == other.catalog.sites.get(id))
     }
 
     /// Opens dedicated connections to a member.
     pub(super) fn open(&self, member: SiteId) -> Result<Arc<Member>> {
-        let gone = || unavailable(&self.group.name, format!("its member {member} is no longer a site"));
-        let (definition, sites) =
-            (self.catalog.sites.get(&member).ok_or_else(gone)?, self.node.sites.upgrade().ok_or_else(gone)?);
+        let missing_site = || unavailable(&self.group.name, format!("its member {member} is no longer a site"));
+        let (definition, sites) = (
+            self.catalog.sites.get(&member).ok_or_else(missing_site)?,
+            self.node.sites.upgrade().ok_or_else(missing_site)?,
+        );
         Member::open(self.node.cluster, &self.group, definition, |definition| sites.open_member(definition))
     }
 
@@ -86,16 +102,16 @@ impl Setup {
     }
 
     /// Returns the driver's members in the order of the definition, followed by those that are leaving.
-    pub(super) fn listed<'a>(&self, state: &'a State) -> Vec<&'a Known> {
-        let mut known: Vec<&Known> = state.those(|_| true).collect();
+    pub(super) fn ordered_members<'a>(&self, state: &'a DriverState) -> Vec<&'a MemberState> {
+        let mut known: Vec<&MemberState> = state.members_where(|_| true).collect();
         known.sort_by_key(|known| {
             self.members.iter().position(|member| *member == known.member.id()).unwrap_or(usize::MAX)
         });
         known
     }
 
-    pub(super) fn rule(&self) -> Rule {
-        Rule {
+    pub(super) fn rule(&self) -> QuorumConfig {
+        QuorumConfig {
             members: self.members.iter().copied().collect(),
             failures: self.options.quorum.size(self.members.len()) - 1,
         }
@@ -103,20 +119,20 @@ impl Setup {
 
     pub(super) async fn home(&self) -> Result<Arc<dyn Branch>> {
         if let Some(term) = &self.node.term {
-            term.links().caught_up().await?;
+            term.links().wait_until_caught_up().await?;
         }
         self.node.home.begin(BranchOptions::default()).await
     }
 }
 
 /// State shared by a group's site and its supervisor.
-pub(super) struct Supervised {
+pub(super) struct SupervisedGroup {
     /// The current configuration.
-    pub(super) setup: watch::Sender<Option<Arc<Setup>>>,
+    pub(super) setup: watch::Sender<Option<Arc<DriverSetup>>>,
     /// The driver, or the reason why there is none.
     pub(super) driver: Mutex<Result<Arc<Driver>>>,
     /// The member requested as the next leader.
-    pub(super) wanted: watch::Sender<Option<SiteId>>,
+    pub(super) requested_leader: watch::Sender<Option<SiteId>>,
     pub(super) stopped: CancellationToken,
     /// Held while the roster is read or stored.
     pub(super) roster: Arc<tokio::sync::Mutex<()>>,
@@ -129,8 +145,8 @@ pub(super) struct Supervised {
     pub(super) blocked: Mutex<Option<Error>>,
 }
 
-impl Supervised {
-    pub(super) fn current_setup(&self) -> Option<Arc<Setup>> {
+impl SupervisedGroup {
+    pub(super) fn current_setup(&self) -> Option<Arc<DriverSetup>> {
         self.setup.borrow().clone()
     }
 
@@ -185,28 +201,28 @@ impl Supervised {
 }
 
 /// Runs drivers until the group is stopped.
-pub(super) async fn run(group: Arc<Supervised>, seat: Arc<Seat>) {
+pub(super) async fn run(group: Arc<SupervisedGroup>, leader_slot: Arc<LeaderSlot>) {
     let mut setups = group.setup.subscribe();
     let drivers = async {
         let (mut watermarks, mut failures, mut last_cause) = (Watermarks::new(), 0_u32, String::new());
         loop {
             let Some(setup) = setups.borrow_and_update().clone() else { return };
-            let (epoch, over) = (group.epochs.next(setup.node.me.run), group.stopped.child_token());
-            let _ends = over.clone().drop_guard();
+            let (epoch, stop_token) = (group.epochs.next(setup.node.me.run), group.stopped.child_token());
+            let _cancel_guard = stop_token.clone().drop_guard();
             let changed = async {
                 let _ = setups.changed().await;
-                if let Some(leader) = seat.now().serving() {
-                    election::drain(&leader.place).await;
+                if let Some(leader) = leader_slot.status().serving() {
+                    election::drain(&leader.handle).await;
                 }
             };
             let failure = tokio::select! {
-                error = drive(&group, setup.clone(), epoch, over.clone(), watermarks.clone()) => Some(error),
+                error = drive(&group, setup.clone(), epoch, stop_token.clone(), watermarks.clone()) => Some(error),
                 () = changed => None,
             };
-            over.cancel();
+            stop_token.cancel();
             if let Some(driver) = group.current_driver().ok().filter(|driver| driver.epoch == epoch) {
                 watermarks = driver.update_watermarks();
-                if driver.look(|state| state.log.committed() > 0) {
+                if driver.with_state(|state| state.log.committed() > 0) {
                     (failures, last_cause) = (0, String::new());
                 }
             }
@@ -217,28 +233,28 @@ pub(super) async fn run(group: Arc<Supervised>, seat: Arc<Seat>) {
             }
             *group.driver.lock() = Err(error);
             failures = failures.saturating_add(1);
-            let _ = timeout(RESTART.after(failures), setups.changed()).await;
+            let _ = timeout(RESTART_BACKOFF.after(failures), setups.changed()).await;
         }
     };
     group.stopped.run_until_cancelled(drivers).await;
     *group.driver.lock() = Err(Error::new(atoll_model::ErrorKind::SiteUnavailable, "the replica group is stopped"));
     // A leader may have been installed at the last moment.
-    seat.clear();
+    leader_slot.clear();
 }
 
 /// Runs one driver, and returns why it ended. `watermarks` are those of the previous driver.
 async fn drive(
-    group: &Arc<Supervised>,
-    setup: Arc<Setup>,
+    group: &Arc<SupervisedGroup>,
+    setup: Arc<DriverSetup>,
     epoch: Epoch,
-    over: CancellationToken,
+    stop_token: CancellationToken,
     watermarks: Watermarks,
 ) -> Error {
     let recovery = group.recovery.lock().take();
     let started = match recovery {
-        None => start(group, &setup, epoch, over, watermarks, None).await,
+        None => start(group, &setup, epoch, stop_token, watermarks, None).await,
         Some(Recovery { survivor, done }) => {
-            let started = start_after_loss(group, &setup, epoch, over, watermarks, survivor).await;
+            let started = start_after_loss(group, &setup, epoch, stop_token, watermarks, survivor).await;
             let _ = done.send(started.clone().map(drop));
             started
         }
@@ -251,10 +267,10 @@ async fn drive(
 
 /// Records an accepted loss in the roster, and creates a driver that continues from `survivor`, if there is one.
 async fn start_after_loss(
-    group: &Supervised,
-    setup: &Arc<Setup>,
+    group: &SupervisedGroup,
+    setup: &Arc<DriverSetup>,
     epoch: Epoch,
-    over: CancellationToken,
+    stop_token: CancellationToken,
     mut watermarks: Watermarks,
     survivor: Option<SiteId>,
 ) -> Result<(Arc<Driver>, Roster)> {
@@ -275,21 +291,21 @@ async fn start_after_loss(
     if survivor.is_some() {
         watermarks.clear();
     }
-    let (driver, roster) = start(group, setup, epoch, over, watermarks, survivor).await?;
+    let (driver, roster) = start(group, setup, epoch, stop_token, watermarks, survivor).await?;
     if let Some(survivor) = survivor {
         repair::promote(&driver, survivor).await?;
-        driver.change(|state| state.log.recover_from(survivor));
+        driver.update_state(|state| state.log.recover_from(survivor));
     }
-    setup.seat.expect();
+    setup.leader_slot.expect_leader();
     Ok((driver, roster))
 }
 
 /// Creates a driver, unless the group is stopped by a conflict.
 async fn start(
-    group: &Supervised,
-    setup: &Arc<Setup>,
+    group: &SupervisedGroup,
+    setup: &Arc<DriverSetup>,
     epoch: Epoch,
-    over: CancellationToken,
+    stop_token: CancellationToken,
     watermarks: Watermarks,
     survivor: Option<SiteId>,
 ) -> Result<(Arc<Driver>, Roster)> {
@@ -305,14 +321,14 @@ async fn start(
         roster.rule.members.union(&wanted.members).map(|member| setup.open(*member)).collect::<Result<Vec<_>>>()?;
     let log = group::Driver::new(epoch, roster.rule.clone(), wanted);
     let rollbacks = RollbackDetector::new(&roster, watermarks, survivor);
-    let driver = Driver::new(setup.clone(), log, members, over, group.epochs.clone(), rollbacks);
+    let driver = Driver::new(setup.clone(), log, members, stop_token, group.epochs.clone(), rollbacks);
     *group.driver.lock() = Ok(driver.clone());
     Ok((driver, roster))
 }
 
 /// Explains why a driver ended although none of its tasks failed.
 fn end_cause(driver: &Driver) -> Error {
-    match driver.look(|state| state.fenced_at.clone()) {
+    match driver.with_state(|state| state.fenced_at.clone()) {
         Some(member) => driver.unavailable(format!(
             "member \"{member}\" has promised a later epoch: another server drives the group, or the data directory \
              was restored"
@@ -322,22 +338,22 @@ fn end_cause(driver: &Driver) -> Error {
 }
 
 /// Runs a driver's tasks until it stops or one of them fails.
-async fn run_tasks(group: &Arc<Supervised>, driver: &Arc<Driver>, roster: Roster) -> Result<()> {
+async fn run_tasks(group: &Arc<SupervisedGroup>, driver: &Arc<Driver>, roster: Roster) -> Result<()> {
     let Roster { left, watermarks, reconcile, .. } = roster;
-    let ids: Vec<SiteId> = driver.look(|state| state.members.keys().copied().collect());
+    let ids: Vec<SiteId> = driver.with_state(|state| state.members.keys().copied().collect());
     let mut tasks = JoinSet::new();
     for id in left.into_iter().filter(|id| !ids.contains(id)) {
-        tasks.spawn(roster::dismiss(group.clone(), driver.clone(), id));
+        tasks.spawn(roster::retire_member(group.clone(), driver.clone(), id));
     }
     for id in ids {
         let (group, driver) = (group.clone(), driver.clone());
         tasks.spawn(async move {
             replicate::run(driver.clone(), id).await;
-            roster::dismiss(group, driver, id).await
+            roster::retire_member(group, driver, id).await
         });
     }
     tasks.spawn(election::run(group.clone(), driver.clone(), reconcile));
-    tasks.spawn(roster::record(group.clone(), driver.clone(), watermarks));
+    tasks.spawn(roster::persist_watermarks(group.clone(), driver.clone(), watermarks));
     tasks.spawn(roster::change_rule(group.clone(), driver.clone()));
     let first_failure = async {
         while let Some(ended) = tasks.join_next().await {
@@ -345,5 +361,5 @@ async fn run_tasks(group: &Arc<Supervised>, driver: &Arc<Driver>, roster: Roster
         }
         Ok(())
     };
-    driver.over.run_until_cancelled(first_failure).await.unwrap_or(Ok(()))
+    driver.stopped.run_until_cancelled(first_failure).await.unwrap_or(Ok(()))
 }

@@ -3,11 +3,11 @@
 //! Invariant: the state objects of replicas and nodes are carried over from one layout to the next.
 
 use super::links::Link;
-use super::{CopyId, unavailable};
-use atoll_model::leaderless::Standing;
-use atoll_model::{Catalog, Fragment, FragmentId, Leaderless, NodeId, Result, SiteEngine, SiteId, Table};
+use super::{LeaderlessReplicaId, unavailable};
+use atoll_model::leaderless::ReplicaProgress;
+use atoll_model::{Catalog, Fragment, FragmentId, LeaderlessOptions, NodeId, Result, SiteEngine, SiteId, Table};
 use atoll_ports::site::Replica;
-use atoll_protocol::leaderless::{Floor, Place};
+use atoll_protocol::leaderless::{AllocationStatus, GcTracker};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use tokio::time::Instant;
 #[derive(Default)]
 pub(super) struct Layout {
     pub(super) catalog: Option<Arc<Catalog>>,
-    pub(super) fragments: HashMap<FragmentId, Placed>,
+    pub(super) fragments: HashMap<FragmentId, LeaderlessFragment>,
     /// State for each pair of leaderless fragment and local site, whether or not the site has a replica.
-    pub(super) locals: HashMap<CopyId, Arc<Local>>,
+    pub(super) locals: HashMap<LeaderlessReplicaId, Arc<LocalReplica>>,
     /// Links to the nodes of remote sites. Empty while there are no leaderless fragments.
     pub(super) links: HashMap<NodeId, Arc<Link>>,
     /// All embedded sites, each with its node, or `None` if it is local.
@@ -28,20 +28,20 @@ pub(super) struct Layout {
 
 /// A leaderless fragment with its table.
 #[derive(Clone)]
-pub(super) struct Placed {
+pub(super) struct LeaderlessFragment {
     pub(super) table: Arc<Table>,
-    pub(super) options: Arc<Leaderless>,
-    at: usize,
+    pub(super) options: Arc<LeaderlessOptions>,
+    position: usize,
 }
 
 /// The state of a local site as a replica or potential stand-in for a fragment.
-pub(super) struct Local {
+pub(super) struct LocalReplica {
     pub(super) site: SiteId,
     /// Held while the replica is changed, except by transactions.
-    pub(super) work: Arc<tokio::sync::Mutex<Work>>,
+    pub(super) maintenance: Arc<tokio::sync::Mutex<MaintenanceState>>,
     /// The cached progress and the store time at which it was read. Keyed by the replica's placement, on which
     /// staleness depends.
-    pub(super) known: Mutex<Option<(Place, (Standing, u64))>>,
+    pub(super) cached_progress: Mutex<Option<(AllocationStatus, (ReplicaProgress, u64))>>,
     /// True once the replica's clock covers any rows that it received from a split or merge.
     pub(super) is_base_registered: AtomicBool,
     pub(super) received_rows: AtomicU64,
@@ -50,14 +50,14 @@ pub(super) struct Local {
 
 /// State retained between maintenance steps of a replica.
 #[derive(Default)]
-pub(super) struct Work {
-    pub(super) floor: Floor,
+pub(super) struct MaintenanceState {
+    pub(super) floor: GcTracker,
     /// The replicas from which the floor was computed.
-    pub(super) copies: Vec<SiteId>,
+    pub(super) floor_replicas: Vec<SiteId>,
     /// Time of the last check.
-    pub(super) looked: Option<Instant>,
+    pub(super) last_check: Option<Instant>,
     /// Time of the last failure.
-    pub(super) failed: Option<Instant>,
+    pub(super) last_failure: Option<Instant>,
 }
 
 impl Layout {
@@ -69,8 +69,11 @@ impl Layout {
         let mut next = Layout { catalog: Some(catalog.clone()), nodes, ..Layout::default() };
         for table in catalog.tables.values() {
             let Some(options) = table.leaderless().cloned().map(Arc::new) else { continue };
-            for (at, fragment) in table.fragments.iter().enumerate() {
-                next.fragments.insert(fragment.id, Placed { table: table.clone(), options: options.clone(), at });
+            for (position, fragment) in table.fragments.iter().enumerate() {
+                next.fragments.insert(
+                    fragment.id,
+                    LeaderlessFragment { table: table.clone(), options: options.clone(), position },
+                );
             }
         }
         for (site, node) in next.nodes.iter().filter(|_| !next.fragments.is_empty()) {
@@ -79,7 +82,7 @@ impl Layout {
                 continue;
             }
             for id in next.fragments.keys().map(|fragment| (*fragment, *site)) {
-                next.locals.insert(id, self.locals.get(&id).cloned().unwrap_or_else(|| Local::new(*site)));
+                next.locals.insert(id, self.locals.get(&id).cloned().unwrap_or_else(|| LocalReplica::new(*site)));
             }
         }
         next
@@ -89,7 +92,7 @@ impl Layout {
         self.nodes.keys().copied()
     }
 
-    pub(super) fn has(&self, site: SiteId) -> bool {
+    pub(super) fn has_site(&self, site: SiteId) -> bool {
         self.nodes.contains_key(&site)
     }
 
@@ -119,15 +122,15 @@ impl Layout {
     ///
     /// # Errors
     /// `SiteUnavailable` if the requester has a different catalog.
-    pub(super) fn local(&self, id: CopyId) -> Result<(&Placed, &Arc<Local>)> {
+    pub(super) fn local(&self, id: LeaderlessReplicaId) -> Result<(&LeaderlessFragment, &Arc<LocalReplica>)> {
         let found = self.fragments.get(&id.0).zip(self.locals.get(&id));
         found.ok_or_else(|| unavailable("leaderless table is not in the current catalog of the requested node"))
     }
 }
 
-impl Placed {
+impl LeaderlessFragment {
     pub(super) fn fragment(&self) -> &Fragment {
-        &self.table.fragments[self.at]
+        &self.table.fragments[self.position]
     }
 
     pub(super) fn id(&self) -> FragmentId {
@@ -140,25 +143,26 @@ impl Placed {
 
     /// Returns a site's placement for this fragment. A stale replica counts as outside, because it must be rebuilt
     /// before it returns.
-    pub(super) fn place(&self, site: SiteId) -> Place {
+    pub(super) fn place(&self, site: SiteId) -> AllocationStatus {
         match self.fragment() {
-            fragment if fragment.replicas.contains(&site) => Place::Serving,
-            fragment if fragment.joining.contains_key(&site) => Place::Joining,
-            _ => Place::Outside,
+            fragment if fragment.replicas.contains(&site) => AllocationStatus::Serving,
+            fragment if fragment.joining.contains_key(&site) => AllocationStatus::Joining,
+            _ => AllocationStatus::Unallocated,
         }
     }
 
     /// Returns true if changes flow from `from` to `to`. The topology restricts only flows between serving replicas.
-    pub(super) fn leads(&self, from: SiteId, to: SiteId) -> bool {
+    pub(super) fn replicates(&self, from: SiteId, to: SiteId) -> bool {
         let serving = &self.fragment().replicas;
-        !serving.contains(&from) || !serving.contains(&to) || self.options.topology.leads(from, to, serving)
+        !serving.contains(&from) || !serving.contains(&to) || self.options.topology.propagates(from, to, serving)
     }
 }
 
-impl Local {
-    fn new(site: SiteId) -> Arc<Local> {
+impl LocalReplica {
+    fn new(site: SiteId) -> Arc<LocalReplica> {
         let (received_rows, received_bytes) = (AtomicU64::new(0), AtomicU64::new(0));
-        let (work, known, is_base_registered) = (Arc::default(), Mutex::default(), AtomicBool::new(false));
-        Arc::new(Local { site, work, known, is_base_registered, received_rows, received_bytes })
+        let (maintenance, cached_progress, is_base_registered) =
+            (Arc::default(), Mutex::default(), AtomicBool::new(false));
+        Arc::new(LocalReplica { site, maintenance, cached_progress, is_base_registered, received_rows, received_bytes })
     }
 }

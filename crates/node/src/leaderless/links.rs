@@ -5,12 +5,12 @@
 //! other node's memory.
 
 use super::layout::Layout;
-use super::wire::Question;
-use super::{CopyId, Replicator};
+use super::wire::LeaderlessRequest;
+use super::{LeaderlessReplicaId, Replicator};
 use crate::time::wall_clock;
-use atoll_model::leaderless::{Role, Standing};
+use atoll_model::leaderless::{ReplicaProgress, ReplicaRole};
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
-use atoll_protocol::leaderless::Place;
+use atoll_protocol::leaderless::AllocationStatus;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -18,30 +18,30 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Time for which further changes are batched. The first change is sent immediately.
-pub(super) const GATHER: Duration = Duration::from_millis(50);
+pub(super) const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// Heartbeat interval when there are no changes.
-const QUIET: Duration = Duration::from_millis(200);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Interval between reports of the full state.
-const AGAIN: Duration = Duration::from_secs(1);
+const FULL_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time without a response after which a node is considered down.
-const SILENCE: Duration = Duration::from_secs(2);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum time by which a node's clock may be ahead of the others, in microseconds.
-const MOST_AHEAD: i64 = 24 * 3600 * 1_000_000;
+const MAX_CLOCK_SKEW_MICROS: i64 = 24 * 3600 * 1_000_000;
 
 /// The observed state of another node.
 #[derive(Default)]
-pub(super) struct Link(watch::Sender<Seen>);
+pub(super) struct Link(watch::Sender<LinkState>);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct Seen {
+struct LinkState {
     /// `None` before the first request has completed.
     is_up: Option<bool>,
     /// Microseconds by which the node's clock is ahead of this node's.
-    ahead: Option<i64>,
+    clock_offset: Option<i64>,
 }
 
 impl Link {
@@ -50,15 +50,15 @@ impl Link {
     }
 
     /// Resolves the next time that the node is found to be down.
-    pub(super) async fn fails(&self) {
-        let mut seen = self.0.subscribe();
-        while seen.changed().await.is_ok() && self.is_up() {}
+    pub(super) async fn wait_for_failure(&self) {
+        let mut state = self.0.subscribe();
+        while state.changed().await.is_ok() && self.is_up() {}
     }
 }
 
 /// Sends progress reports to a node until it has no sites left.
 pub(super) async fn run(replicator: Weak<Replicator>, node: NodeId, link: Arc<Link>, mut changed: watch::Receiver<()>) {
-    let (mut told, mut all_told) = (HashMap::new(), None::<Instant>);
+    let (mut reported, mut last_full_report) = (HashMap::new(), None::<Instant>);
     loop {
         let Some(replicator) = replicator.upgrade() else { return };
         let layout = replicator.layout.load_full();
@@ -66,49 +66,57 @@ pub(super) async fn run(replicator: Weak<Replicator>, node: NodeId, link: Arc<Li
             return;
         }
         changed.mark_unchanged();
-        let tells_all = all_told.is_none_or(|at| at.elapsed() > AGAIN);
-        let now: HashMap<CopyId, Standing> = replicator.standings(&layout).collect();
-        let news = now.iter().filter(|(id, standing)| tells_all || told.get(*id) != Some(*standing));
-        let news = Question::Tell(news.map(|(id, standing)| (*id, standing.clone())).collect());
-        let answer = replicator.ask::<i64>(node, &news, SILENCE).await;
-        all_told = if tells_all { Some(Instant::now()) } else { all_told }.filter(|_| answer.is_ok());
-        told = now;
-        let ahead = answer.as_ref().ok().map(|theirs| theirs.saturating_sub(wall_clock())).or(link.0.borrow().ahead);
-        if link.0.send_replace(Seen { is_up: Some(answer.is_ok()), ahead }).is_up != Some(answer.is_ok()) {
-            replicator.news.send_replace(());
+        let is_full_report = last_full_report.is_none_or(|at| at.elapsed() > FULL_REPORT_INTERVAL);
+        let now: HashMap<LeaderlessReplicaId, ReplicaProgress> = replicator.progress_reports(&layout).collect();
+        let report = now.iter().filter(|(id, standing)| is_full_report || reported.get(*id) != Some(*standing));
+        let report = LeaderlessRequest::ReportProgress(report.map(|(id, standing)| (*id, standing.clone())).collect());
+        let response = replicator.call::<i64>(node, &report, REPORT_TIMEOUT).await;
+        last_full_report =
+            if is_full_report { Some(Instant::now()) } else { last_full_report }.filter(|_| response.is_ok());
+        reported = now;
+        let clock_offset = response
+            .as_ref()
+            .ok()
+            .map(|remote_time| remote_time.saturating_sub(wall_clock()))
+            .or(link.0.borrow().clock_offset);
+        if link.0.send_replace(LinkState { is_up: Some(response.is_ok()), clock_offset }).is_up
+            != Some(response.is_ok())
+        {
+            replicator.remote_changed.send_replace(());
         }
         drop(replicator);
-        sleep(GATHER).await;
+        sleep(BATCH_DELAY).await;
         // Send the next report after either a change or the timeout.
-        let _ = timeout(QUIET, changed.changed()).await;
+        let _ = timeout(HEARTBEAT_INTERVAL, changed.changed()).await;
     }
 }
 
 impl Replicator {
     /// Returns the progress of each local replica and potential stand-in. Leftovers of a replica that has moved away
     /// are not reported.
-    fn standings(&self, layout: &Layout) -> impl Iterator<Item = (CopyId, Standing)> {
+    fn progress_reports(&self, layout: &Layout) -> impl Iterator<Item = (LeaderlessReplicaId, ReplicaProgress)> {
         layout.locals.keys().filter_map(|id| {
             let (placed, local) = layout.local(*id).ok()?;
-            let standing = self.standing(placed, local).ok()?;
-            if placed.place(id.1) != Place::Outside || standing.role == Role::StandIn {
+            let standing = self.local_progress(placed, local).ok()?;
+            if placed.place(id.1) != AllocationStatus::Unallocated || standing.role == ReplicaRole::StandIn {
                 return Some((*id, standing));
             }
-            placed.options.sloppy_quorum.then(|| (*id, Standing::default()))
+            placed.options.sloppy_quorum.then(|| (*id, ReplicaProgress::default()))
         })
     }
 
     /// Records the progress that another node has reported for its replicas.
-    pub(super) fn hear(&self, standings: Vec<(CopyId, Standing)>) {
-        let (layout, mut heard) = (self.layout.load(), self.heard.write());
-        let is_known = |(fragment, site): &CopyId| layout.fragments.contains_key(fragment) && layout.has(*site);
-        let mut is_news = false;
+    pub(super) fn record_remote_progress(&self, standings: Vec<(LeaderlessReplicaId, ReplicaProgress)>) {
+        let (layout, mut remote_progress) = (self.layout.load(), self.remote_progress.write());
+        let is_known =
+            |(fragment, site): &LeaderlessReplicaId| layout.fragments.contains_key(fragment) && layout.has_site(*site);
+        let mut has_changed = false;
         for (id, standing) in standings.into_iter().filter(|(id, _)| is_known(id)) {
-            is_news |= heard.get(&id) != Some(&standing);
-            heard.insert(id, standing);
+            has_changed |= remote_progress.get(&id) != Some(&standing);
+            remote_progress.insert(id, standing);
         }
-        if is_news {
-            self.news.send_replace(());
+        if has_changed {
+            self.remote_changed.send_replace(());
         }
     }
 
@@ -123,14 +131,14 @@ impl Replicator {
         for link in layout.links.values() {
             if link.0.borrow().is_up.is_none() {
                 // The link owns the sender, so this wait ends when the first request completes.
-                let _ = timeout(SILENCE, link.0.subscribe().wait_for(|seen| seen.is_up.is_some())).await;
+                let _ = timeout(REPORT_TIMEOUT, link.0.subscribe().wait_for(|state| state.is_up.is_some())).await;
             }
-            clocks.extend(link.0.borrow().ahead);
+            clocks.extend(link.0.borrow().clock_offset);
         }
         clocks.sort_unstable();
-        let own = layout.link_to(site).and_then(|link| link.0.borrow().ahead).unwrap_or(0);
+        let own = layout.link_to(site).and_then(|link| link.0.borrow().clock_offset).unwrap_or(0);
         let ahead = own.saturating_sub(clocks[(clocks.len() - 1) / 2]);
-        if ahead <= MOST_AHEAD {
+        if ahead <= MAX_CLOCK_SKEW_MICROS {
             return Ok(());
         }
         let (name, hours) = (layout.name_of(site), ahead / 3_600_000_000);
@@ -146,8 +154,8 @@ impl Replicator {
     /// `NotSupported` if one of them runs an older release.
     pub(crate) async fn check_versions(&self, nodes: impl Iterator<Item = NodeId>) -> Result<()> {
         for node in nodes {
-            let answer = self.ask::<i64>(node, &Question::Tell(vec![]), SILENCE).await;
-            if answer.is_err_and(|error| error.kind() == ErrorKind::NotSupported) {
+            let response = self.call::<i64>(node, &LeaderlessRequest::ReportProgress(vec![]), REPORT_TIMEOUT).await;
+            if response.is_err_and(|error| error.kind() == ErrorKind::NotSupported) {
                 return Err(Error::unsupported(format!("node {node} does not support leaderless tables"))
                     .hint("Upgrade all nodes first."));
             }

@@ -14,24 +14,24 @@
 //! Invariant: the replicator is independent of terms. It uses the newest catalog that it has received, and works with
 //! whichever nodes are reachable.
 
-mod answers;
 mod layout;
 mod links;
+mod maintenance;
 mod quorum;
 mod recovery;
 mod report;
 mod requests;
+mod rpc;
 mod transfer;
-mod upkeep;
 mod wire;
 
 use arc_swap::ArcSwap;
-use atoll_model::leaderless::{Role, Standing};
+use atoll_model::leaderless::{ReplicaProgress, ReplicaRole};
 use atoll_model::{Catalog, Error, ErrorKind, FragmentId, NodeId, Result, SiteId};
 use atoll_ports::leaderless::LeaderlessStore;
 use atoll_ports::transport::Transport;
-use atoll_protocol::leaderless::{Other, Place};
-use layout::{Layout, Local, Placed};
+use atoll_protocol::leaderless::{AllocationStatus, PeerReplica};
+use layout::{Layout, LeaderlessFragment, LocalReplica};
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -39,7 +39,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// Identifies a replica or a stand-in by fragment and site.
-pub(crate) type CopyId = (FragmentId, SiteId);
+pub(crate) type LeaderlessReplicaId = (FragmentId, SiteId);
 
 /// The connection to the other nodes of a cluster.
 pub struct Peers {
@@ -59,14 +59,14 @@ pub struct Replicator {
     peers: Option<Peers>,
     layout: ArcSwap<Layout>,
     /// Held while the layout is replaced.
-    following: Mutex<()>,
+    layout_lock: Mutex<()>,
     /// The progress that other nodes have reported for their replicas. Has at most one entry per fragment and site of
     /// the layout.
-    heard: RwLock<HashMap<CopyId, Standing>>,
+    remote_progress: RwLock<HashMap<LeaderlessReplicaId, ReplicaProgress>>,
     /// Signalled when a local replica changes.
     changed: watch::Sender<()>,
     /// Signalled when another node reports progress.
-    news: watch::Sender<()>,
+    remote_changed: watch::Sender<()>,
     stop: CancellationToken,
 }
 
@@ -78,10 +78,10 @@ impl Replicator {
             store,
             peers,
             layout: ArcSwap::default(),
-            following: Mutex::default(),
-            heard: RwLock::default(),
+            layout_lock: Mutex::default(),
+            remote_progress: RwLock::default(),
             changed: watch::Sender::new(()),
-            news: watch::Sender::new(()),
+            remote_changed: watch::Sender::new(()),
             stop: CancellationToken::new(),
         })
     }
@@ -92,8 +92,8 @@ impl Replicator {
     }
 
     /// Switches to `catalog` if it is newer than the current one.
-    pub fn follow(&self, catalog: &Arc<Catalog>) {
-        let _following = self.following.lock();
+    pub fn apply_catalog(&self, catalog: &Arc<Catalog>) {
+        let _guard = self.layout_lock.lock();
         let before = self.layout.load_full();
         let is_needed = before.catalog.is_some() || catalog.tables.values().any(|table| table.leaderless().is_some());
         if !is_needed || before.catalog.as_ref().is_some_and(|known| known.version >= catalog.version) {
@@ -101,10 +101,12 @@ impl Replicator {
         }
         let layout = Arc::new(before.next(catalog, self.peers.as_ref().map(|peers| peers.me)));
         self.layout.store(layout.clone());
-        self.heard.write().retain(|(fragment, site), _| layout.fragments.contains_key(fragment) && layout.has(*site));
+        self.remote_progress
+            .write()
+            .retain(|(fragment, site), _| layout.fragments.contains_key(fragment) && layout.has_site(*site));
         if before.catalog.is_none() {
-            self.spawn(upkeep::run(self.this.clone(), self.changed.subscribe(), self.news.subscribe()));
-            self.spawn(upkeep::expire(self.this.clone()));
+            self.spawn(maintenance::run(self.this.clone(), self.changed.subscribe(), self.remote_changed.subscribe()));
+            self.spawn(maintenance::expire(self.this.clone()));
         }
         for (node, link) in layout.links.iter().filter(|(node, _)| !before.links.contains_key(node)) {
             self.spawn(links::run(self.this.clone(), *node, link.clone(), self.changed.subscribe()));
@@ -112,11 +114,12 @@ impl Replicator {
         for (id, local) in before.locals.iter().filter(|(id, _)| !layout.locals.contains_key(id)) {
             // Discard stand-ins explicitly. Replicas are purged with their fragment, but the catalog does not list
             // stand-ins.
-            if let Some(placed) = before.fragments.get(&id.0).filter(|placed| placed.place(id.1) == Place::Outside)
-                && self.standing(placed, local).is_ok_and(|standing| standing.role == Role::StandIn)
+            if let Some(placed) =
+                before.fragments.get(&id.0).filter(|placed| placed.place(id.1) == AllocationStatus::Unallocated)
+                && self.local_progress(placed, local).is_ok_and(|standing| standing.role == ReplicaRole::StandIn)
             {
                 let (store, at) = (self.store.clone(), placed.replica(id.1));
-                self.spawn(async move { upkeep::tell_of(&at, store.discard(&at).await) });
+                self.spawn(async move { maintenance::log_failure(&at, store.discard(&at).await) });
             }
         }
         self.changed.send_replace(());
@@ -131,39 +134,45 @@ impl Replicator {
     }
 
     /// Returns the progress of a local replica.
-    fn standing(&self, placed: &Placed, local: &Local) -> Result<Standing> {
-        self.timed_standing(placed, local).map(|(standing, _)| standing)
+    fn local_progress(&self, placed: &LeaderlessFragment, local: &LocalReplica) -> Result<ReplicaProgress> {
+        self.local_progress_with_time(placed, local).map(|(standing, _)| standing)
     }
 
     /// Returns the progress of a local replica and the store time at which it was read.
-    fn timed_standing(&self, placed: &Placed, local: &Local) -> Result<(Standing, u64)> {
+    fn local_progress_with_time(
+        &self,
+        placed: &LeaderlessFragment,
+        local: &LocalReplica,
+    ) -> Result<(ReplicaProgress, u64)> {
         let at = placed.replica(local.site);
         let changed = self.store.unchanged_since(&at)?;
         let place = placed.place(local.site);
-        if let Some((_, known)) = local.known.lock().as_ref().filter(|(was, known)| *was == place && known.1 >= changed)
+        if let Some((_, known)) =
+            local.cached_progress.lock().as_ref().filter(|(was, known)| *was == place && known.1 >= changed)
         {
             return Ok(known.clone());
         }
-        let read = self.store.standing(&at)?;
-        *local.known.lock() = Some((place, read.clone()));
+        let read = self.store.progress(&at)?;
+        *local.cached_progress.lock() = Some((place, read.clone()));
         Ok(read)
     }
 
     /// Returns the last known progress of a replica, without contacting other nodes.
-    fn known(&self, layout: &Layout, id: CopyId) -> Option<Standing> {
+    fn cached_progress(&self, layout: &Layout, id: LeaderlessReplicaId) -> Option<ReplicaProgress> {
         match layout.local(id) {
-            Ok((placed, local)) => self.standing(placed, local).ok(),
-            Err(_) => self.heard.read().get(&id).cloned(),
+            Ok((placed, local)) => self.local_progress(placed, local).ok(),
+            Err(_) => self.remote_progress.read().get(&id).cloned(),
         }
     }
 
     /// Returns the other replicas and stand-ins of a fragment, from the perspective of `site`.
-    fn others(&self, layout: &Layout, placed: &Placed, site: SiteId) -> Vec<Other> {
+    fn other_replicas(&self, layout: &Layout, placed: &LeaderlessFragment, site: SiteId) -> Vec<PeerReplica> {
         let other = |other: SiteId| {
-            let (place, standing) = (placed.place(other), self.known(layout, (placed.id(), other)));
-            let is_followed = layout.is_up(other) && placed.leads(other, site);
-            let counts = place != Place::Outside || standing.as_ref().is_some_and(|s| s.role == Role::StandIn);
-            counts.then_some(Other { site: other, place, standing, is_followed })
+            let (status, state) = (placed.place(other), self.cached_progress(layout, (placed.id(), other)));
+            let is_followed = layout.is_up(other) && placed.replicates(other, site);
+            let counts = status != AllocationStatus::Unallocated
+                || state.as_ref().is_some_and(|s| s.role == ReplicaRole::StandIn);
+            counts.then_some(PeerReplica { site: other, status, state, is_followed })
         };
         layout.sites().filter(|other| *other != site).filter_map(other).collect()
     }

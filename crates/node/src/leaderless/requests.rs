@@ -5,8 +5,8 @@
 //!
 //! Invariant: when a target fragment serves, each of its replicas rejects every ID that a source fragment rejected.
 
-use super::wire::Question;
-use super::{CopyId, Replicator};
+use super::wire::LeaderlessRequest;
+use super::{LeaderlessReplicaId, Replicator};
 use atoll_model::leaderless::RequestRecord;
 use atoll_model::{ErrorKind, FragmentId, Result, SiteId, Table};
 use std::time::Duration;
@@ -20,7 +20,7 @@ impl Replicator {
     /// # Errors
     /// `SiteUnavailable`, or any error from writing.
     pub async fn pass_on_requests(&self, table: &Table) -> Result<()> {
-        for at in table.sources() {
+        for at in table.source_positions() {
             let source = &table.fragments[at];
             let Some(site) = source.replicas.first().copied() else { continue };
             let mut after = vec![];
@@ -28,9 +28,10 @@ impl Replicator {
                 let records = unless_old_release(table, self.requests((source.id, site), after).await)?;
                 let Some(last) = records.last() else { break };
                 after = last.key.clone();
-                for heir in table.heirs() {
-                    for target in &heir.replicas {
-                        let outcome = self.inherit_requests((source.id, *target), heir.id, records.clone()).await;
+                for target_fragment in table.target_fragments() {
+                    for target in &target_fragment.replicas {
+                        let outcome =
+                            self.inherit_requests((source.id, *target), target_fragment.id, records.clone()).await;
                         unless_old_release(table, outcome)?;
                     }
                 }
@@ -40,11 +41,11 @@ impl Replicator {
     }
 
     /// Returns the next page of a replica's request records.
-    pub(super) async fn requests(&self, copy: CopyId, after: Vec<u8>) -> Result<Vec<RequestRecord>> {
+    pub(super) async fn requests(&self, replica: LeaderlessReplicaId, after: Vec<u8>) -> Result<Vec<RequestRecord>> {
         let layout = self.layout.load_full();
-        match layout.node_of(copy.1) {
-            Some(node) => self.ask(node, &Question::Requests(copy, after), RPC_TIMEOUT).await,
-            None => self.store.requests(&layout.local(copy)?.0.replica(copy.1), &after),
+        match layout.node_of(replica.1) {
+            Some(node) => self.call(node, &LeaderlessRequest::Requests(replica, after), RPC_TIMEOUT).await,
+            None => self.store.requests(&layout.local(replica)?.0.replica(replica.1), &after),
         }
     }
 
@@ -52,15 +53,17 @@ impl Replicator {
     pub(super) async fn inherit_requests(
         &self,
         (source, site): (FragmentId, SiteId),
-        heir: FragmentId,
+        target_fragment: FragmentId,
         records: Vec<RequestRecord>,
     ) -> Result<()> {
         let layout = self.layout.load_full();
         if let Some(node) = layout.node_of(site) {
-            return self.ask(node, &Question::InheritRequests((source, site), heir, records), RPC_TIMEOUT).await;
+            return self
+                .call(node, &LeaderlessRequest::InheritRequests((source, site), target_fragment, records), RPC_TIMEOUT)
+                .await;
         }
         let mut at = layout.local((source, site))?.0.replica(site);
-        at.fragment = heir;
+        at.fragment = target_fragment;
         self.store.inherit_requests(&at, &records).await
     }
 }

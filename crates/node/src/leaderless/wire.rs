@@ -1,10 +1,10 @@
 //! Messages between nodes about leaderless tables, encoded with `postcard`. Released messages must not change, and new
 //! variants must be appended.
 
-use super::{CopyId, Replicator, unavailable};
-use atoll_model::leaderless::{Asked, Clock, Head, Piece, RequestRecord, Standing};
+use super::{LeaderlessReplicaId, Replicator, unavailable};
+use atoll_model::leaderless::{Clock, ReplicaProgress, RequestRecord, TransferChunk, TransferHeader, TransferRequest};
 use atoll_model::{Error, ErrorKind, FragmentId, NodeId, RelationId, Result, SiteId};
-use atoll_ports::transport::{Conversation, Service};
+use atoll_ports::transport::{RpcStream, Service};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -12,49 +12,49 @@ use std::time::Duration;
 
 /// A request to another node. Each variant documents its response.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Question {
+pub(super) enum LeaderlessRequest {
     /// Reports the progress of the sender's replicas. Response: `i64`, the receiver's wall-clock time.
-    Tell(Vec<(CopyId, Standing)>),
-    /// Requests the progress of a complete replica. Response: [`Standing`].
-    Standing(CopyId),
-    /// Makes a replica catch up. Response: [`Standing`], once it has.
-    Reach(Reach),
+    ReportProgress(Vec<(LeaderlessReplicaId, ReplicaProgress)>),
+    /// Requests the progress of a complete replica. Response: [`ReplicaProgress`].
+    GetProgress(LeaderlessReplicaId),
+    /// Makes a replica catch up. Response: [`ReplicaProgress`], once it has.
+    CatchUp(CatchUp),
     /// Lists the node's replicas. Response: `Vec<CopyInfo>`.
-    Copies,
+    ListReplicas,
     /// Requests a page of a table's lost updates on a site, from an offset. Response: `Vec<LostUpdate>`, empty at the
     /// end.
-    Losses(RelationId, SiteId, usize),
+    ListLostUpdates(RelationId, SiteId, usize),
     /// Makes a replica collect the rows of these stale replicas. Response: `()`, once it serves again.
-    Salvage(CopyId, Vec<(SiteId, Standing)>),
+    Salvage(LeaderlessReplicaId, Vec<(SiteId, ReplicaProgress)>),
     /// Requests a page of a replica's request records after a key. Response: `Vec<RequestRecord>`, empty at the end.
-    Requests(CopyId, Vec<u8>),
+    Requests(LeaderlessReplicaId, Vec<u8>),
     /// Stores a source fragment's request records for a target fragment. Response: `()`.
-    InheritRequests(CopyId, FragmentId, Vec<RequestRecord>),
+    InheritRequests(LeaderlessReplicaId, FragmentId, Vec<RequestRecord>),
     /// Marks a replica stale, so that it is rebuilt from the others. Response: `()`.
-    Invalidate(CopyId),
+    Invalidate(LeaderlessReplicaId),
 }
 
 /// A request for a replica to catch up to a clock.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Reach {
-    pub(super) copy: CopyId,
-    pub(super) need: Clock,
+pub(super) struct CatchUp {
+    pub(super) replica: LeaderlessReplicaId,
+    pub(super) required: Clock,
     /// Sites that together have all the required changes.
     pub(super) sources: Vec<SiteId>,
     /// True if the site is to act as a stand-in.
     pub(super) stands_in: bool,
 }
 
-/// The first message of a transfer stream. The response is a [`FirstMessage`], followed by [`Piece`]s.
+/// The first message of a transfer stream. The response is a [`FirstMessage`], followed by [`TransferChunk`]s.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Opening {
-    Transfer(CopyId, Asked),
+    Transfer(LeaderlessReplicaId, TransferRequest),
     /// Requests all rows of a replica, even though it is stale.
-    StaleRows(CopyId),
+    StaleRows(LeaderlessReplicaId),
 }
 
 /// The first response of a transfer. `None` if the requester must start again from an empty replica.
-pub(super) type First = Option<(Head, Piece)>;
+pub(super) type FirstMessage = Option<(TransferHeader, TransferChunk)>;
 
 pub(super) fn encode(message: &impl Serialize) -> Result<Bytes> {
     postcard::to_extend(message, Vec::new()).map(Bytes::from).map_err(|error| Error::internal(error.to_string()))
@@ -66,19 +66,19 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
 }
 
 impl Replicator {
-    pub(super) async fn ask<T: DeserializeOwned>(
+    pub(super) async fn call<T: DeserializeOwned>(
         &self,
         node: NodeId,
-        question: &Question,
-        within: Duration,
+        request: &LeaderlessRequest,
+        timeout: Duration,
     ) -> Result<T> {
         let (peers, address) = self.address(node)?;
-        decode(&peers.transport.ask(&address, Service::Leaderless, encode(question)?, within).await?)
+        decode(&peers.transport.call(&address, Service::Leaderless, encode(request)?, timeout).await?)
     }
 
-    pub(super) async fn converse_with(&self, node: NodeId, opening: &Opening) -> Result<Conversation> {
+    pub(super) async fn open_stream(&self, node: NodeId, opening: &Opening) -> Result<RpcStream> {
         let (peers, address) = self.address(node)?;
-        Ok(peers.transport.converse(&address, Service::Leaderless, encode(opening)?).await?)
+        Ok(peers.transport.open_stream(&address, Service::Leaderless, encode(opening)?).await?)
     }
 
     fn address(&self, node: NodeId) -> Result<(&super::Peers, String)> {

@@ -5,15 +5,15 @@
 
 mod sketch;
 
-pub(crate) use sketch::TOLD;
+pub(crate) use sketch::TOP_KEYS;
 
-use crate::rows::{Key, same};
+use crate::rows::{Key, same_values};
 use arc_swap::ArcSwap;
 use atoll_model::{Catalog, ColumnId, FragmentId, RelationId, Table, Value};
 use atoll_ports::site::{RowChange, ScanRequest};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use sketch::{Heavy, LARGEST, Sample};
+use sketch::{HeavyHitters, MAX_KEY_BYTES, Sample};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use tokio::time::Instant;
 pub(crate) const PERIOD: Duration = Duration::from_secs(5);
 
 /// Minimum time over which a rate is computed, so that the first operations on a new fragment do not look like a spike.
-const SHORTEST: Duration = Duration::from_secs(1);
+const MIN_RATE_WINDOW: Duration = Duration::from_secs(1);
 
 /// A node's load meters, by fragment.
 #[derive(Default)]
@@ -33,7 +33,7 @@ pub(crate) struct Meters(ArcSwap<BTreeMap<FragmentId, Arc<Meter>>>);
 
 /// One node's load statistics for a fragment.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Reading {
+pub(crate) struct LoadReading {
     pub(crate) fragment: FragmentId,
     pub(crate) operations: u64,
     pub(crate) per_second: f64,
@@ -47,13 +47,13 @@ struct Meter {
     operations: AtomicU64,
     /// The sequence number of the current period's first operation.
     first: AtomicU64,
-    keys: Mutex<Keys>,
+    keys: Mutex<KeyStats>,
 }
 
-struct Keys {
-    heavy: Heavy,
-    before: Period,
-    running: Period,
+struct KeyStats {
+    heavy: HeavyHitters,
+    previous: Period,
+    current: Period,
 }
 
 struct Period {
@@ -70,7 +70,7 @@ impl Period {
 
 impl Meter {
     fn new(table: RelationId) -> Arc<Meter> {
-        let keys = Keys { heavy: Heavy::default(), before: Period::new(0), running: Period::new(0) };
+        let keys = KeyStats { heavy: HeavyHitters::default(), previous: Period::new(0), current: Period::new(0) };
         Arc::new(Meter { table, operations: AtomicU64::new(0), first: AtomicU64::new(0), keys: Mutex::new(keys) })
     }
 
@@ -79,19 +79,19 @@ impl Meter {
         let numbers = self.operations.fetch_add(operations as u64, Ordering::Relaxed)..;
         let first = self.first.load(Ordering::Relaxed);
         for (at, number) in (0..operations).zip(numbers) {
-            let (weight, place) = (Heavy::weight(number), Sample::place(number, first));
-            if weight.is_none() && place.is_none() {
+            let (weight, slot) = (HeavyHitters::weight(number), Sample::slot_for(number, first));
+            if weight.is_none() && slot.is_none() {
                 continue;
             }
-            let Some(key) = key_of(at).filter(|key| key.iter().map(Value::size).sum::<usize>() <= LARGEST) else {
+            let Some(key) = key_of(at).filter(|key| key.iter().map(Value::size).sum::<usize>() <= MAX_KEY_BYTES) else {
                 continue;
             };
             let mut keys = self.keys.lock();
             if let Some(weight) = weight {
                 keys.heavy.add(&key, weight);
             }
-            if let Some(place) = place {
-                keys.running.sample.put(place, number, key);
+            if let Some(slot) = slot {
+                keys.current.sample.put(slot, number, key);
             }
         }
     }
@@ -100,23 +100,24 @@ impl Meter {
         let mut keys = self.keys.lock();
         let first = self.operations.load(Ordering::Relaxed);
         self.first.store(first, Ordering::Relaxed);
-        keys.before = std::mem::replace(&mut keys.running, Period::new(first));
+        keys.previous = std::mem::replace(&mut keys.current, Period::new(first));
     }
 
-    fn read(&self, fragment: FragmentId, with_sample: bool) -> Option<Reading> {
+    fn read(&self, fragment: FragmentId, with_sample: bool) -> Option<LoadReading> {
         let keys = self.keys.lock();
-        let Keys { heavy, before, running } = &*keys;
+        let KeyStats { heavy, previous, current } = &*keys;
         let operations = Some(self.operations.load(Ordering::Relaxed)).filter(|operations| *operations > 0)?;
-        let rate = |from: u64, to: u64| (to - from) as f64 / before.began.elapsed().max(SHORTEST).as_secs_f64();
+        let rate =
+            |from: u64, to: u64| (to - from) as f64 / previous.began.elapsed().max(MIN_RATE_WINDOW).as_secs_f64();
         let mut sample = vec![];
         if with_sample {
-            sample.extend(before.sample.weighted(rate(before.first, running.first)));
-            sample.extend(running.sample.weighted(rate(running.first, operations)));
+            sample.extend(previous.sample.weighted(rate(previous.first, current.first)));
+            sample.extend(current.sample.weighted(rate(current.first, operations)));
         }
-        Some(Reading {
+        Some(LoadReading {
             fragment,
             operations,
-            per_second: rate(before.first, operations),
+            per_second: rate(previous.first, operations),
             heavy: heavy.heaviest(),
             sample,
         })
@@ -125,7 +126,7 @@ impl Meter {
 
 impl Meters {
     /// Creates and removes meters to match the fragments of `catalog`.
-    pub(crate) fn follow(&self, catalog: &Catalog) {
+    pub(crate) fn apply_catalog(&self, catalog: &Catalog) {
         self.0.rcu(|known| {
             let fragments = catalog.tables.values().flat_map(|table| table.fragments.iter().map(|f| (table.id, f.id)));
             let meter = |(table, id)| (id, known.get(&id).cloned().unwrap_or_else(|| Meter::new(table)));
@@ -145,7 +146,7 @@ impl Meters {
 
     /// Returns the readings of the used fragments: with samples for the given tables, or without samples for all
     /// tables.
-    pub(crate) fn read(&self, tables: Option<&[RelationId]>) -> Vec<Reading> {
+    pub(crate) fn read(&self, tables: Option<&[RelationId]>) -> Vec<LoadReading> {
         let meters = self.0.load();
         let wanted = meters.iter().filter(|(_, meter)| tables.is_none_or(|tables| tables.contains(&meter.table)));
         wanted.filter_map(|(id, meter)| meter.read(*id, tables.is_some())).collect()
@@ -173,7 +174,7 @@ impl Meters {
                 Bound::Unbounded => None,
             };
             let upper = of(&range.upper)?;
-            of(&range.lower).filter(|lower| same(lower, &upper))
+            of(&range.lower).filter(|lower| same_values(lower, &upper))
         });
     }
 

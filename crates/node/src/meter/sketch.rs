@@ -3,29 +3,29 @@
 //! Invariant: whether an operation is sampled depends only on its sequence number, so the other operations need neither
 //! a lock nor a key.
 
-use crate::rows::{Key, same};
+use crate::rows::{Key, same_values};
 use atoll_model::{Value, hash_values};
 use std::cmp::Reverse;
 
 /// Number of counters. A key with more than the reciprocal of this as its share of operations is guaranteed to have
 /// one.
-const COUNTED: usize = 64;
+const COUNTERS: usize = 64;
 
 /// Number of most frequent keys reported.
-pub(crate) const TOLD: usize = 10;
+pub(crate) const TOP_KEYS: usize = 10;
 
 /// Number of initial operations that are all counted. Later, one in [`STRIDE`] is counted, with that weight.
-const EXACT: u64 = 1024;
+const EXACT_OPERATIONS: u64 = 1024;
 const STRIDE: u64 = 16;
 
 /// Number of keys in a sample.
-const SAMPLED: u64 = 64;
+const SAMPLE_SIZE: u64 = 64;
 
 /// Maximum size of a tracked key, in bytes.
-pub(super) const LARGEST: usize = 512;
+pub(super) const MAX_KEY_BYTES: usize = 512;
 
 /// Hashes a sequence number (SplitMix64), so that a periodic access pattern cannot hide a key.
-fn lot(number: u64) -> u64 {
+fn split_mix(number: u64) -> u64 {
     let mut z = number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -35,7 +35,7 @@ fn lot(number: u64) -> u64 {
 /// The most frequent keys, tracked with Space-Saving (Metwally, Agrawal and El Abbadi). A new key replaces the least
 /// frequent one and inherits its count.
 #[derive(Default)]
-pub(super) struct Heavy(Vec<Counter>);
+pub(super) struct HeavyHitters(Vec<Counter>);
 
 struct Counter {
     hash: u64,
@@ -45,17 +45,17 @@ struct Counter {
     inherited: u64,
 }
 
-impl Heavy {
+impl HeavyHitters {
     /// Returns the weight of the operation with this sequence number, or `None` if it is not counted.
     pub(super) fn weight(number: u64) -> Option<u64> {
-        if number < EXACT { Some(1) } else { lot(number).is_multiple_of(STRIDE).then_some(STRIDE) }
+        if number < EXACT_OPERATIONS { Some(1) } else { split_mix(number).is_multiple_of(STRIDE).then_some(STRIDE) }
     }
 
     pub(super) fn add(&mut self, key: &[Value], weight: u64) {
         let hash = hash_values(&key.iter().collect::<Vec<_>>());
-        if let Some(known) = self.0.iter_mut().find(|counter| counter.hash == hash && same(&counter.key, key)) {
+        if let Some(known) = self.0.iter_mut().find(|counter| counter.hash == hash && same_values(&counter.key, key)) {
             known.count += weight;
-        } else if self.0.len() < COUNTED {
+        } else if self.0.len() < COUNTERS {
             self.0.push(Counter { hash, key: key.to_vec(), count: weight, inherited: 0 });
         } else if let Some(lightest) = self.0.iter_mut().min_by_key(|counter| counter.count) {
             *lightest = Counter { hash, key: key.to_vec(), count: lightest.count + weight, inherited: lightest.count };
@@ -66,7 +66,7 @@ impl Heavy {
     pub(super) fn heaviest(&self) -> Vec<(Key, u64)> {
         let mut all: Vec<(&Key, u64)> = self.0.iter().map(|c| (&c.key, c.count - c.inherited)).collect();
         all.sort_by_key(|(_, count)| Reverse(*count));
-        all.into_iter().take(TOLD).map(|(key, count)| (key.clone(), count)).collect()
+        all.into_iter().take(TOP_KEYS).map(|(key, count)| (key.clone(), count)).collect()
     }
 }
 
@@ -76,15 +76,18 @@ pub(super) struct Sample(Vec<(u64, Key)>);
 
 impl Sample {
     /// Returns the reservoir slot for the operation with this sequence number, if it is sampled.
-    pub(super) fn place(number: u64, first: u64) -> Option<usize> {
+    pub(super) fn slot_for(number: u64, first: u64) -> Option<usize> {
         let before = number.checked_sub(first)?;
-        let place =
-            if before < SAMPLED { before } else { ((u128::from(lot(!number)) * u128::from(before + 1)) >> 64) as u64 };
-        (place < SAMPLED).then_some(place as usize)
+        let slot = if before < SAMPLE_SIZE {
+            before
+        } else {
+            ((u128::from(split_mix(!number)) * u128::from(before + 1)) >> 64) as u64
+        };
+        (slot < SAMPLE_SIZE).then_some(slot as usize)
     }
 
-    pub(super) fn put(&mut self, place: usize, number: u64, key: Key) {
-        match self.0.get_mut(place) {
+    pub(super) fn put(&mut self, slot: usize, number: u64, key: Key) {
+        match self.0.get_mut(slot) {
             Some(taken) => *taken = (number, key),
             None => self.0.push((number, key)),
         }
@@ -103,30 +106,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_heavy_key_stands_out_of_very_many_also_in_step_with_the_stride() {
-        let mut heavy = Heavy::default();
+    fn finds_frequent_key_whose_period_matches_stride() {
+        let mut heavy = HeavyHitters::default();
         for number in 0..400_000 {
             let key = if number % STRIDE == 5 { -1 } else { number as i64 };
-            if let Some(weight) = Heavy::weight(number) {
+            if let Some(weight) = HeavyHitters::weight(number) {
                 heavy.add(&[Value::Int8(key)], weight);
             }
         }
-        let told = heavy.heaviest();
-        assert_eq!((heavy.0.len(), told.len(), &told[0].0), (COUNTED, TOLD, &vec![Value::Int8(-1)]));
-        assert!((22_500..27_500).contains(&told[0].1), "{told:?}");
-        assert!(told[1].1 <= STRIDE, "{told:?}");
+        let top = heavy.heaviest();
+        assert_eq!((heavy.0.len(), top.len(), &top[0].0), (COUNTERS, TOP_KEYS, &vec![Value::Int8(-1)]));
+        assert!((22_500..27_500).contains(&top[0].1), "{top:?}");
+        assert!(top[1].1 <= STRIDE, "{top:?}");
     }
 
     #[test]
-    fn a_sample_is_of_early_and_late_operations_alike() {
+    fn sample_covers_early_and_late_operations() {
         let (mut sample, first) = (Sample::default(), 777);
         for number in first..first + 100_000 {
-            if let Some(place) = Sample::place(number, first) {
-                sample.put(place, number, vec![Value::Int8((number - first) as i64)]);
+            if let Some(slot) = Sample::slot_for(number, first) {
+                sample.put(slot, number, vec![Value::Int8((number - first) as i64)]);
             }
         }
         let keys: Vec<i64> = sample.weighted(1.0).iter().filter_map(|(key, _)| key[0].as_i64()).collect();
-        assert!(keys.len() == SAMPLED as usize && keys.is_sorted());
+        assert!(keys.len() == SAMPLE_SIZE as usize && keys.is_sorted());
         assert!((35_000..65_000).contains(&keys[keys.len() / 2]), "{keys:?}");
     }
 }

@@ -1,15 +1,15 @@
 //! Administrative commands. Those that need the cluster's coordinator are forwarded to it.
 
 use crate::context::NodeContext;
-use crate::copies::{self, ReplicaManager};
-use crate::term::Question;
+use crate::replicas::{self, ReplicaManager};
+use crate::term::NodeRequest;
 use crate::verify;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, SiteId};
-use atoll_ports::cluster::{Maintenance, MoveOrder, RebalanceOrder};
+use atoll_ports::cluster::{Maintenance, MoveRequest, RebalanceRequest};
 use atoll_ports::group::GroupElection;
 use atoll_ports::repair::Repair;
-use atoll_ports::verify::Verified;
+use atoll_ports::verify::VerifyEvent;
 use futures::stream::BoxStream;
 use std::sync::Arc;
 
@@ -21,54 +21,54 @@ pub(super) struct Admin {
 
 #[dyn_async]
 impl Maintenance for Admin {
-    async fn move_fragment(&self, order: MoveOrder) -> Result<()> {
-        copies::move_fragment(&self.replicas, order).await
+    async fn move_fragment(&self, order: MoveRequest) -> Result<()> {
+        replicas::move_fragment(&self.replicas, order).await
     }
 
     async fn cancel_move(&self, table: &str, fragment: &str) -> Result<()> {
-        copies::cancel_move(&self.node, table, fragment).await
+        replicas::cancel_move(&self.node, table, fragment).await
     }
 
     async fn repair(&self, repair: Repair) -> Result<Vec<String>> {
-        copies::repair(&self.replicas, repair).await
+        replicas::repair(&self.replicas, repair).await
     }
 
     async fn add_node(&self, address: &str) -> Result<()> {
-        let term = self.node.role.term.as_ref().ok_or_else(copies::alone)?;
+        let term = self.node.role.term.as_ref().ok_or_else(replicas::not_clustered_error)?;
         term.links().add(address).await
     }
 
-    async fn rebalance(&self, order: RebalanceOrder) -> Result<()> {
-        copies::rebalance(&self.replicas, order).await
+    async fn rebalance(&self, order: RebalanceRequest) -> Result<()> {
+        replicas::rebalance(&self.replicas, order).await
     }
 
-    async fn set_aside(&self, site: SiteId) -> Result<()> {
+    async fn wait_until_marked_stale(&self, site: SiteId) -> Result<()> {
         let definitions = self.node.catalog.current.load_full();
-        match self.node.role.follows() {
+        match self.node.role.follower_term() {
             // The group has only lost its leader, and elects a new one automatically.
-            _ if definitions.is_group(site) && !definitions.can_set_behind(site, false) => Ok(()),
-            Some(term) => term.ask_lead(&Question::SetAside(site)).await,
-            None => copies::set_aside(&self.node, site).await,
+            _ if definitions.is_group(site) && !definitions.can_mark_site_stale(site, false) => Ok(()),
+            Some(term) => term.call_coordinator(&NodeRequest::MarkStale(site)).await,
+            None => replicas::mark_replicas_stale(&self.node, site).await,
         }
     }
 
     async fn resolve(&self, name: &str, commit: bool) -> Result<u64> {
         self.node.role.check_majority()?;
-        match self.node.role.follows() {
+        match self.node.role.follower_term() {
             // Only the coordinator has the decisions of all transactions.
-            Some(term) => term.ask_lead(&Question::Resolve(name.to_owned(), commit)).await,
+            Some(term) => term.call_coordinator(&NodeRequest::Resolve(name.to_owned(), commit)).await,
             None => self.node.coordinator.resolve(name, commit).await,
         }
     }
 
-    fn verify(&self, tables: Option<Vec<String>>) -> BoxStream<'static, Result<Verified>> {
+    fn verify(&self, tables: Option<Vec<String>>) -> BoxStream<'static, Result<VerifyEvent>> {
         verify::verify(self.node.clone(), tables)
     }
 
     async fn elect(&self, group: &str, policy: Option<&str>) -> Result<GroupElection> {
         self.node.role.check_majority()?;
-        if let Some(term) = self.node.role.follows() {
-            return term.ask_lead(&Question::Elect(group.to_owned(), policy.map(str::to_owned))).await;
+        if let Some(term) = self.node.role.follower_term() {
+            return term.call_coordinator(&NodeRequest::Elect(group.to_owned(), policy.map(str::to_owned))).await;
         }
         let missing = || Error::new(ErrorKind::UndefinedObject, format!("replica group \"{group}\" does not exist"));
         let id = self.node.catalog.current.load().site(group).map(|site| site.id);

@@ -7,27 +7,27 @@ mod rpc;
 mod sequences;
 mod views;
 
-use crate::active::Active;
+use crate::active_transactions::ActiveTransactions;
 use crate::admission::Admission;
 use crate::advisory::AdvisoryService;
 use crate::catalog::CatalogManager;
-use crate::changes::Changes;
-use crate::cluster_coordinator::Lead;
+use crate::change_counter::FragmentVersions;
+use crate::cluster_coordinator::ClusterCoordinator;
 use crate::context::{CatalogObserver, NodeContext};
 use crate::coordinator::{Coordinator, TransactionOptions};
-use crate::copies::{self, ReplicaManager};
-use crate::gates::Gates;
 use crate::home::Home;
-use crate::island::Remains;
 use crate::meter::Meters;
+use crate::minority::MinorityState;
 use crate::publish;
 use crate::purge;
+use crate::replicas::{self, ReplicaManager};
 use crate::role::ClusterRole;
 use crate::sequences::Sequences;
 use crate::serving::ServingReplicas;
 use crate::sites::{Environment, Sites};
 use crate::splits::SplitManager;
-use crate::start::Start;
+use crate::start::StartupState;
+use crate::table_locks::TableLockManager;
 use crate::term::{Resource, Term};
 use crate::transaction::Txn;
 use admin::Admin;
@@ -37,7 +37,7 @@ use atoll_ports::cluster::{
     AdvisoryLocks, Cluster, ClusterViews, DataDirectory, Maintenance, NodeInfo, SequenceAllocator, SiteInfo,
     Transaction,
 };
-use atoll_ports::site::{BranchOptions, Lost, Site};
+use atoll_ports::site::{BranchOptions, FenceTarget, Site};
 use atoll_ports::splits::Splitter;
 use atoll_protocol::locks::Mode;
 use sequences::SequenceService;
@@ -49,13 +49,13 @@ use std::time::Duration;
 use views::Views;
 
 /// The node ID of a standalone server.
-const ALONE: NodeId = NodeId(1);
+const STANDALONE_NODE_ID: NodeId = NodeId(1);
 
 /// One server's part of the database.
 pub struct Node {
     context: Arc<NodeContext>,
     /// Set if this node is the cluster's coordinator.
-    lead: Option<Arc<Lead>>,
+    lead: Option<Arc<ClusterCoordinator>>,
     replicas: Arc<ReplicaManager>,
     splits: Arc<SplitManager>,
     sequences: Arc<SequenceService>,
@@ -66,15 +66,15 @@ pub struct Node {
 
 /// Drop guard that leaves the term if `Node::open` fails or is cancelled, so that peers do not wait for a node that
 /// never started.
-struct Entered(Option<Arc<Term>>);
+struct TermEntryGuard(Option<Arc<Term>>);
 
-impl Entered {
-    fn stays(mut self) {
+impl TermEntryGuard {
+    fn disarm(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Entered {
+impl Drop for TermEntryGuard {
     fn drop(&mut self) {
         if let Some(term) = self.0.take() {
             term.end();
@@ -88,57 +88,57 @@ impl Node {
     ///
     /// # Errors
     /// `DataCorrupted` or `NotSupported` if the catalog cannot be read, or any error from opening a site.
-    pub async fn open(around: Box<dyn Environment>) -> Result<Arc<Node>> {
-        Self::open_with(around, TransactionOptions::default()).await
+    pub async fn open(environment: Box<dyn Environment>) -> Result<Arc<Node>> {
+        Self::open_with(environment, TransactionOptions::default()).await
     }
 
     /// Like [`Node::open`], with the given transaction options.
     ///
     /// # Errors
     /// See [`Node::open`].
-    pub async fn open_with(around: Box<dyn Environment>, options: TransactionOptions) -> Result<Arc<Node>> {
-        let replicator = around.replicator();
-        let sites = Arc::new(Sites::new(around));
+    pub async fn open_with(environment: Box<dyn Environment>, options: TransactionOptions) -> Result<Arc<Node>> {
+        let replicator = environment.replicator();
+        let sites = Arc::new(Sites::new(environment));
         let fresh = Catalog::initial();
         let first = fresh.sites.values().next().ok_or_else(|| Error::internal("the initial catalog has no site"))?;
         let home = sites.home(first)?;
         let links = sites.links();
-        let follows = match &links {
-            Some(links) if links.lead() != links.me() => Some(Term::enter(links.clone()).await?),
+        let follower_term = match &links {
+            Some(links) if links.coordinator_node() != links.me() => Some(Term::enter(links.clone()).await?),
             _ => None,
         };
-        let entered = Entered(follows.clone());
+        let guard = TermEntryGuard(follower_term.clone());
         if let Some(links) = &links {
-            links.caught_up().await?;
+            links.wait_until_caught_up().await?;
         }
-        let island = sites.island();
-        let Start { past, catalog, purges, row_ids } = match &island {
-            Some(remains) => Start::in_minority(remains),
+        let state = sites.minority_state();
+        let StartupState { recovered, catalog, purges, row_ids } = match &state {
+            Some(remains) => StartupState::in_minority(remains),
             None => {
-                let me = links.as_ref().map_or(ALONE, |links| links.me());
-                Start::read(&*home, me, follows.as_deref()).await?
+                let me = links.as_ref().map_or(STANDALONE_NODE_ID, |links| links.me());
+                StartupState::read(&*home, me, follower_term.as_deref()).await?
             }
         };
-        let me = past.me;
-        sites.begin(me.run);
-        let is_relocated = sites.start_ownership(past.cluster, &home).await?;
-        let (lead, term) = match (links, follows) {
+        let me = recovered.me;
+        sites.set_incarnation(me.run);
+        let is_relocated = sites.start_ownership(recovered.cluster, &home).await?;
+        let (lead, term) = match (links, follower_term) {
             (Some(links), None) => {
-                let (lead, term) = Lead::begin(links, me);
+                let (lead, term) = ClusterCoordinator::begin(links, me);
                 (Some(lead), Some(term))
             }
-            (_, follows) => (None, follows),
+            (_, follower_term) => (None, follower_term),
         };
 
         for site in catalog.sites.values() {
             sites.ensure(site)?;
         }
-        if lead.is_some() && island.is_none() {
+        if lead.is_some() && state.is_none() {
             // Fence all other nodes. None of them has entered this term yet.
-            sites.refuse(Lost::AllOthers).await;
+            sites.fence_databases(FenceTarget::AllOthers).await;
         }
-        let coordinator = Coordinator::begin(options, past, sites.clone(), home.clone(), term.clone());
-        let role = Arc::new(ClusterRole { term: term.clone(), island });
+        let coordinator = Coordinator::start(options, recovered, sites.clone(), home.clone(), term.clone());
+        let role = Arc::new(ClusterRole { term: term.clone(), minority: state });
         let context = Arc::new(NodeContext {
             home: Home { site: home, term },
             catalog: CatalogManager::new(role.clone(), catalog, purges),
@@ -146,11 +146,11 @@ impl Node {
             role,
             sites,
             coordinator,
-            gates: Gates::default(),
-            active: Active::new(),
+            table_locks: TableLockManager::default(),
+            active: ActiveTransactions::new(),
             admission: Admission::default(),
             sequences: Sequences::default(),
-            changes: Changes::default(),
+            changes: FragmentVersions::default(),
             meters: Meters::default(),
             replicator,
             observers: OnceLock::new(),
@@ -159,12 +159,12 @@ impl Node {
         if node.context.role.term.is_none() {
             node.context.sites.ownership.await_takeover(is_relocated).await;
         }
-        entered.stays();
+        guard.disarm();
         Ok(node)
     }
 
     /// Creates the services and starts their background tasks.
-    fn start(context: Arc<NodeContext>, lead: Option<Arc<Lead>>, next_row_id: i64) -> Arc<Node> {
+    fn start(context: Arc<NodeContext>, lead: Option<Arc<ClusterCoordinator>>, next_row_id: i64) -> Arc<Node> {
         let replicas = ReplicaManager::new(context.clone(), lead.clone());
         let splits = SplitManager::new(context.clone());
         context
@@ -172,15 +172,15 @@ impl Node {
             .get_or_init(|| vec![Arc::downgrade(&replicas) as Weak<dyn CatalogObserver>, Arc::downgrade(&splits) as _]);
         publish::initial(&context);
         if let Some(lead) = &lead {
-            lead.is_of(Arc::downgrade(&context));
+            lead.set_node(Arc::downgrade(&context));
         }
         if context.role.runs_maintenance() {
             tokio::spawn(purge::run(Arc::downgrade(&context)));
-            tokio::spawn(copies::run(Arc::downgrade(&replicas)));
+            tokio::spawn(replicas::run(Arc::downgrade(&replicas)));
         }
         publish::notify_observers(&context);
         splits.start();
-        tokio::spawn(keep_share(Arc::downgrade(&context)));
+        tokio::spawn(hold_catalog_lock(Arc::downgrade(&context)));
         Arc::new(Node {
             sequences: Arc::new(SequenceService { node: context.clone(), row_ids: AtomicI64::new(next_row_id) }),
             advisory: Arc::new(AdvisoryService::new(context.role.clone(), context.coordinator.me())),
@@ -202,17 +202,17 @@ impl Node {
         self.context.sites.close_groups().await;
         self.context.sites.ownership.release().await;
         self.context.coordinator.close().await?;
-        if self.context.role.leads() {
-            self.context.sequences.give_back(&self.context.home).await?;
+        if self.context.role.is_coordinator() {
+            self.context.sequences.release_leases(&self.context.home).await?;
         }
-        if let Some(term) = self.context.role.term.as_ref().filter(|term| !term.leads()) {
+        if let Some(term) = self.context.role.term.as_ref().filter(|term| !term.is_coordinator()) {
             term.leave().await;
         }
         Ok(())
     }
 
     /// Resolves when this node is no longer a member of its term. The caller must then call [`Node::abandon`].
-    pub async fn lost(&self) {
+    pub async fn wait_for_term_end(&self) {
         self.context.role.term_ended().await;
     }
 
@@ -227,21 +227,21 @@ impl Node {
     }
 
     /// Returns the state needed to continue in minority mode after leaving a term, or `None` if it is uncertain.
-    pub fn remains(&self) -> Option<Remains> {
+    pub fn minority_state(&self) -> Option<MinorityState> {
         let row_ids = self.sequences.row_ids(0);
-        if let Some(island) = &self.context.role.island {
-            return Some(Remains { row_ids, ..island.clone() });
+        if let Some(state) = &self.context.role.minority {
+            return Some(MinorityState { row_ids, ..state.clone() });
         }
         let term = self.context.role.term.as_ref()?;
         // With an exclusive lock, the node may have made a catalog change whose outcome is unknown.
-        (term.has(Resource::Catalog) == Some(Mode::Shared)).then(|| Remains {
+        (term.held_mode(Resource::Catalog) == Some(Mode::Shared)).then(|| MinorityState {
             me: self.context.coordinator.me(),
             cluster: self.context.coordinator.cluster(),
             epoch: term.links().epoch(),
             catalog: self.catalog(),
             row_ids,
-            since: term.has_followed_until(),
-            unsettled: BTreeSet::new(),
+            since: term.follower_lease_expiry(),
+            in_doubt: BTreeSet::new(),
         })
     }
 
@@ -254,7 +254,7 @@ impl Node {
     pub async fn report_lost_node(&self, lost: NodeId) -> Result<()> {
         let definitions = self.context.catalog.current.load_full();
         for site in definitions.sites.values().filter(|site| site.node() == Some(lost)) {
-            copies::report_lost_site(&self.context, site.id).await?;
+            replicas::report_lost_site(&self.context, site.id).await?;
         }
         Ok(())
     }
@@ -291,8 +291,8 @@ impl Cluster for Node {
         Txn::begin(&self.context, options)
     }
 
-    fn leads(&self) -> bool {
-        self.context.role.leads()
+    fn is_cluster_coordinator(&self) -> bool {
+        self.context.role.is_coordinator()
     }
 
     fn term(&self) -> u64 {
@@ -307,8 +307,8 @@ impl Cluster for Node {
         self.context.sites.ownership.directory()
     }
 
-    fn is_everywhere(&self, fragment: FragmentId, clock: &Clock) -> bool {
-        self.context.replicator.as_ref().is_none_or(|replicator| replicator.is_everywhere(fragment, clock))
+    fn is_fully_replicated(&self, fragment: FragmentId, clock: &Clock) -> bool {
+        self.context.replicator.as_ref().is_none_or(|replicator| replicator.is_fully_replicated(fragment, clock))
     }
 
     fn sites(&self) -> Arc<dyn SiteInfo> {
@@ -337,20 +337,20 @@ impl Cluster for Node {
 }
 
 /// Interval between checks that the node still holds its shared catalog lock.
-const LOOK: Duration = Duration::from_millis(200);
+const CATALOG_LOCK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Holds a cached shared lock on the catalog, so that it cannot change without this node's involvement. The lock is
 /// released immediately when another node requests it.
-async fn keep_share(node: Weak<NodeContext>) {
+async fn hold_catalog_lock(node: Weak<NodeContext>) {
     loop {
         let Some(term) = node.upgrade().and_then(|node| node.role.term.clone()) else { return };
         // After it is acquired and released, the lock stays cached until another node requests it.
-        if term.has(Resource::Catalog).is_none()
+        if term.held_mode(Resource::Catalog).is_none()
             && term.lock(Resource::Catalog, Mode::Shared, Duration::ZERO).await.is_err()
         {
             return;
         }
         drop(term);
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CATALOG_LOCK_CHECK_INTERVAL).await;
     }
 }

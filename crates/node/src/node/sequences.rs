@@ -3,7 +3,7 @@
 //! Invariant: only the cluster's coordinator allocates values of a committed sequence.
 
 use crate::context::NodeContext;
-use crate::term::{Question, Term};
+use crate::term::{NodeRequest, Term};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Sequence};
 use atoll_ports::cluster::SequenceAllocator;
@@ -19,8 +19,8 @@ pub(super) struct SequenceService {
 
 impl SequenceService {
     /// Returns the term if the sequence's values must be requested from the coordinator.
-    fn sequence_elsewhere(&self, sequence: RelationId) -> Option<&Arc<Term>> {
-        self.node.role.term.as_ref().filter(|term| !term.leads() && !self.node.sequences.is_created(sequence))
+    fn remote_sequence_owner(&self, sequence: RelationId) -> Option<&Arc<Term>> {
+        self.node.role.term.as_ref().filter(|term| !term.is_coordinator() && !self.node.sequences.is_created(sequence))
     }
 
     fn sequence(&self, id: RelationId) -> Result<Arc<Sequence>> {
@@ -42,22 +42,22 @@ impl SequenceService {
 #[dyn_async]
 impl SequenceAllocator for SequenceService {
     async fn next_values(&self, sequence: RelationId, count: u32) -> Result<i64> {
-        if let Some(term) = self.sequence_elsewhere(sequence) {
-            return term.ask_lead(&Question::Next(sequence, count)).await;
+        if let Some(term) = self.remote_sequence_owner(sequence) {
+            return term.call_coordinator(&NodeRequest::NextValues(sequence, count)).await;
         }
         self.node.sequences.next(&self.sequence(sequence)?, count, &self.node.home).await
     }
 
     async fn set_sequence(&self, sequence: RelationId, value: i64, called: bool) -> Result<()> {
-        if let Some(term) = self.sequence_elsewhere(sequence) {
-            return term.ask_lead(&Question::Set(sequence, value, called)).await;
+        if let Some(term) = self.remote_sequence_owner(sequence) {
+            return term.call_coordinator(&NodeRequest::SetSequence(sequence, value, called)).await;
         }
         self.node.sequences.set(&self.sequence(sequence)?, value, called, &self.node.home).await
     }
 
     async fn sequence_position(&self, sequence: RelationId) -> Result<(i64, bool)> {
-        if let Some(term) = self.sequence_elsewhere(sequence) {
-            return term.ask_lead(&Question::Position(sequence)).await;
+        if let Some(term) = self.remote_sequence_owner(sequence) {
+            return term.call_coordinator(&NodeRequest::SequencePosition(sequence)).await;
         }
         self.node.sequences.position(&self.sequence(sequence)?, &self.node.home).await
     }

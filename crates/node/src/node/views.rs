@@ -1,15 +1,15 @@
 //! The data behind the system views. Nodes that do not respond are left out.
 
 use crate::context::NodeContext;
-use crate::copies::{self, ReplicaManager};
 use crate::groups;
+use crate::replicas::{self, ReplicaManager};
 use crate::splits::SplitManager;
-use crate::term::Question;
+use crate::term::NodeRequest;
 use atoll_macros::dyn_async;
 use atoll_model::{RelationId, Timestamp};
-use atoll_ports::cluster::{ClusterViews, EndedTransaction, InDoubt, MoveInfo, TransactionAt, TransactionInfo};
+use atoll_ports::cluster::{ClusterViews, EndedTransaction, InDoubt, MoveInfo, NodeTransactionId, TransactionInfo};
 use atoll_ports::group::GroupInfo;
-use atoll_ports::leaderless::{CopyInfo, LostUpdate};
+use atoll_ports::leaderless::{LeaderlessReplicaInfo, LostUpdate};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -22,8 +22,8 @@ pub(super) struct Views {
 
 impl Views {
     /// Returns the open transactions on this node.
-    pub(super) fn own_transactions(&self) -> Vec<TransactionInfo> {
-        let mut all = self.node.coordinator.running();
+    pub(super) fn local_transactions(&self) -> Vec<TransactionInfo> {
+        let mut all = self.node.coordinator.running_commits();
         let committing: Vec<u64> = all.iter().filter_map(|t| t.id).collect();
         all.extend(self.node.active.all().iter().filter(|t| !committing.contains(&t.number())).map(|t| t.info()));
         all
@@ -31,7 +31,7 @@ impl Views {
 
     /// Returns the moves, splits and merges that this node tracks.
     pub(super) fn local_moves(&self) -> Vec<MoveInfo> {
-        let mut moves = copies::moves(&self.replicas);
+        let mut moves = replicas::list_moves(&self.replicas);
         moves.extend(self.splits.moves());
         moves
     }
@@ -40,31 +40,32 @@ impl Views {
 #[dyn_async]
 impl ClusterViews for Views {
     async fn moves(&self) -> Vec<MoveInfo> {
-        match self.node.role.follows() {
+        match self.node.role.follower_term() {
             // Fall back to local information if the coordinator does not respond.
-            Some(term) => term.ask_lead(&Question::Moves).await.unwrap_or_else(|_| self.local_moves()),
+            Some(term) => term.call_coordinator(&NodeRequest::Moves).await.unwrap_or_else(|_| self.local_moves()),
             None => self.local_moves(),
         }
     }
 
-    async fn waits(&self) -> Vec<(TransactionAt, TransactionAt)> {
-        let at =
-            |(run, number): crate::deadlocks::Who| ((run != self.node.coordinator.me()).then_some(run.node), number);
-        self.node.deadlocks().all_waits().await.into_iter().map(|(waits, holds)| (at(waits), at(holds))).collect()
+    async fn waits(&self) -> Vec<(NodeTransactionId, NodeTransactionId)> {
+        let at = |(run, number): crate::deadlocks::ClusterTxnId| {
+            ((run != self.node.coordinator.me()).then_some(run.node), number)
+        };
+        self.node.deadlocks().all_waits().await.into_iter().map(|(waits, holder)| (at(waits), at(holder))).collect()
     }
 
-    async fn leaderless_copies(&self) -> Vec<CopyInfo> {
+    async fn leaderless_replicas(&self) -> Vec<LeaderlessReplicaInfo> {
         let Some(replicator) = &self.node.replicator else { return vec![] };
-        replicator.copies().await
+        replicator.all_replicas().await
     }
 
     async fn lost_updates(&self, table: RelationId) -> Vec<LostUpdate> {
         let Some(replicator) = &self.node.replicator else { return vec![] };
-        replicator.losses(table).await
+        replicator.lost_updates(table).await
     }
 
     async fn transactions(&self) -> Vec<TransactionInfo> {
-        self.node.role.with_others(self.own_transactions(), &Question::Transactions).await
+        self.node.role.gather_from_peers(self.local_transactions(), &NodeRequest::Transactions).await
     }
 
     async fn in_doubt(&self) -> Vec<InDoubt> {
@@ -73,8 +74,10 @@ impl ClusterViews for Views {
 
     async fn transactions_log(&self) -> Vec<EndedTransaction> {
         let (mut all, stamps) = tokio::join!(
-            self.node.role.with_others(self.node.coordinator.ended(), &Question::Ended),
-            self.node.role.with_others(vec![], &Question::Stamps)
+            self.node
+                .role
+                .gather_from_peers(self.node.coordinator.ended_transactions(), &NodeRequest::EndedTransactions),
+            self.node.role.gather_from_peers(vec![], &NodeRequest::CommitTimestamps)
         );
         // The timestamps of other nodes' transactions arrive in a separate response.
         let stamps: HashMap<String, Timestamp> = stamps.into_iter().collect();
@@ -89,8 +92,8 @@ impl ClusterViews for Views {
 
     async fn groups(&self) -> Vec<GroupInfo> {
         let catalog = self.node.catalog.current.load().catalog.clone();
-        let known = match self.node.role.follows().filter(|_| catalog.groups().next().is_some()) {
-            Some(term) => term.ask(term.links().lead(), &Question::Groups).await,
+        let known = match self.node.role.follower_term().filter(|_| catalog.groups().next().is_some()) {
+            Some(term) => term.call(term.links().coordinator_node(), &NodeRequest::Groups).await,
             None => self
                 .node
                 .role

@@ -4,8 +4,8 @@
 //! Invariants: one check runs at a time, and a check can be cancelled at any point. A guard that has seen another
 //! running owner stays closed.
 
-use super::Context;
-use super::mark::{Comparison, Mark, Record};
+use super::GuardContext;
+use super::mark::{Comparison, MarkerRecord, OwnershipMarker};
 use atoll_model::{Error, ErrorKind, Result, Site as Definition};
 use atoll_ports::site::{PreparedName, Site, StoredMark};
 use atoll_protocol::Gid;
@@ -30,10 +30,10 @@ pub(super) const TAKEOVER_DELAY: Duration = Duration::from_secs(8);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Delay after the site's role was denied permission to write the marker.
-const DENIED_PAUSE: Duration = Duration::from_secs(60);
+const DENIED_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Maximum number of attempts per check if the marker changes concurrently.
-const ATTEMPTS: usize = 3;
+const MAX_CHECK_ATTEMPTS: usize = 3;
 
 /// The result of the last check.
 #[derive(Clone, Debug)]
@@ -85,13 +85,13 @@ struct CheckState {
     /// Start time of the last finished check.
     began: Option<Instant>,
     /// True once this incarnation has written a marker.
-    holds: bool,
+    is_owner: bool,
     observation: Option<Observation>,
     denied_at: Option<Instant>,
 }
 
 /// Decides whether one site may be used.
-pub(super) struct Guard {
+pub(super) struct OwnershipGuard {
     pub(super) definition: Definition,
     /// A separate connection pool, so that busy transactions cannot delay a renewal.
     pub(super) probe: Arc<dyn Site>,
@@ -101,7 +101,7 @@ pub(super) struct Guard {
     pub(super) is_monitored: AtomicBool,
     /// False if the catalog places no replica directly on the site. Replica groups rebuild their own members.
     pub(super) has_replicas: AtomicBool,
-    context: Arc<Context>,
+    context: Arc<GuardContext>,
     status: Mutex<Status>,
     state: tokio::sync::Mutex<CheckState>,
     /// True if the site needs a marker. A site that is only read does not.
@@ -111,9 +111,9 @@ pub(super) struct Guard {
     is_retired: AtomicBool,
 }
 
-impl Guard {
-    pub(super) fn new(context: Arc<Context>, definition: Definition, probe: Arc<dyn Site>) -> Guard {
-        Guard {
+impl OwnershipGuard {
+    pub(super) fn new(context: Arc<GuardContext>, definition: Definition, probe: Arc<dyn Site>) -> OwnershipGuard {
+        OwnershipGuard {
             definition,
             probe,
             wake: Notify::new(),
@@ -184,10 +184,10 @@ impl Guard {
 
     /// Reads the marker through `site`, acts on it, and returns the new status.
     pub(super) async fn check(&self, site: &dyn Site, purpose: Purpose) -> Status {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let mut state = self.state.lock().await;
         let before = self.status();
-        let is_fresh = purpose == Purpose::Verify && state.began.is_some_and(|began| began > asked);
+        let is_fresh = purpose == Purpose::Verify && state.began.is_some_and(|began| began > requested_at);
         let is_retired = self.is_retired() && purpose != Purpose::Release;
         if is_fresh || is_retired || matches!(before, Status::Refused) {
             return before;
@@ -217,7 +217,7 @@ impl Guard {
     async fn examine(&self, state: &mut CheckState, site: &dyn Site, purpose: Purpose) -> Result<Status> {
         let name = self.context.mark_name(self.definition.id);
         let mut failure = self.unconfirmed("the coordinator has not claimed it");
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_CHECK_ATTEMPTS {
             let stored = match site.read_mark(&name).await {
                 Ok(StoredMark::Present(text)) => Some(text),
                 Ok(StoredMark::Absent) => None,
@@ -249,23 +249,23 @@ impl Guard {
         purpose: Purpose,
         stored: Option<&str>,
     ) -> Result<Option<Status>> {
-        let Context { holder, directory, leads, is_replicated, .. } = *self.context;
+        let GuardContext { holder, directory, writes_markers, is_replicated, .. } = *self.context;
         let name = &self.definition.name;
         // A corrupt marker is treated as missing.
-        let found: Option<Mark> = stored.and_then(|text| serde_json::from_str(text).ok());
+        let found: Option<OwnershipMarker> = stored.and_then(|text| serde_json::from_str(text).ok());
         let record = self.context.load(self.definition.id).await?;
         let is_own = found.is_some_and(|mark| mark.holder == holder);
         let comparison = match record.compare(found) {
             Comparison::Ahead if is_own => Comparison::Current,
             other => other,
         };
-        if !leads {
+        if !writes_markers {
             return Ok((comparison == Comparison::Current).then_some(Status::Open));
         }
-        if state.holds && comparison == Comparison::Ahead {
+        if state.is_owner && comparison == Comparison::Ahead {
             return Ok(Some(Status::Refused));
         }
-        if !state.holds
+        if !state.is_owner
             && record.owner_may_run(found, directory, is_replicated)
             && let Some(status) = observe(&mut state.observation, found)
         {
@@ -276,11 +276,11 @@ impl Guard {
                 let is_needed = found.is_some() || self.needs_mark.load(Ordering::Relaxed);
                 let is_due = match purpose {
                     Purpose::Inspect => false,
-                    Purpose::Verify | Purpose::Confirm => !state.holds,
+                    Purpose::Verify | Purpose::Confirm => !state.is_owner,
                     Purpose::Renew | Purpose::AcceptLoss | Purpose::TakeOver => true,
-                    Purpose::Release => state.holds,
+                    Purpose::Release => state.is_owner,
                 };
-                if !is_needed || !is_due || state.denied_at.is_some_and(|at| at.elapsed() < DENIED_PAUSE) {
+                if !is_needed || !is_due || state.denied_at.is_some_and(|at| at.elapsed() < DENIED_RETRY_DELAY) {
                     return Ok(Some(Status::Open));
                 }
             }
@@ -300,7 +300,7 @@ impl Guard {
         }
         let next = record.next(found, holder, directory, purpose == Purpose::Release);
         match self.write(site, &record, (stored, found), next).await {
-            Ok(true) => state.holds = true,
+            Ok(true) => state.is_owner = true,
             Ok(false) => return Ok(None),
             // The site is usable without a marker.
             Err(error) if error.kind() == ErrorKind::InsufficientPrivilege => {
@@ -317,9 +317,9 @@ impl Guard {
     async fn write(
         &self,
         site: &dyn Site,
-        record: &Record,
-        (stored, found): (Option<&str>, Option<Mark>),
-        next: Mark,
+        record: &MarkerRecord,
+        (stored, found): (Option<&str>, Option<OwnershipMarker>),
+        next: OwnershipMarker,
     ) -> Result<bool> {
         let id = self.definition.id;
         let text = serde_json::to_string(&next)
@@ -330,7 +330,7 @@ impl Guard {
         }
         // A regular renewal is confirmed by the next one.
         if found.is_none_or(|mark| next.count - mark.count > 1) {
-            self.context.store(id, &Record::confirming(next)).await?;
+            self.context.store(id, &MarkerRecord::confirming(next)).await?;
         }
         Ok(true)
     }
@@ -353,8 +353,8 @@ impl Guard {
         Ok(Some(error))
     }
 
-    fn unconfirmed(&self, why: &str) -> Error {
-        let message = format!("could not confirm ownership of site \"{}\": {why}", self.definition.name);
+    fn unconfirmed(&self, cause: &str) -> Error {
+        let message = format!("could not confirm ownership of site \"{}\": {cause}", self.definition.name);
         Error::new(ErrorKind::SiteUnavailable, message)
     }
 
@@ -374,7 +374,7 @@ impl Guard {
 }
 
 /// Observes the marker of a previous owner. Returns `None` once that owner is considered dead.
-fn observe(observation: &mut Option<Observation>, found: Option<Mark>) -> Option<Status> {
+fn observe(observation: &mut Option<Observation>, found: Option<OwnershipMarker>) -> Option<Status> {
     let count = found.map_or(0, |mark| mark.count);
     let seen = observation.get_or_insert_with(|| Observation { count, since: Instant::now(), has_advanced: false });
     // A single step can be the last write of an owner that has died since.

@@ -18,7 +18,7 @@ const MAX_PENDING: usize = 8;
 
 /// The value that the owner of a site stores there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Mark {
+pub(super) struct OwnershipMarker {
     /// A random number that identifies the writer's incarnation.
     pub(super) holder: u64,
     /// The identity of the writer's data directory.
@@ -31,11 +31,11 @@ pub(super) struct Mark {
 
 /// The data directory's record of one site's marker.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct MarkerRecord {
     /// The last marker seen on the site.
-    confirmed: Option<Mark>,
+    confirmed: Option<OwnershipMarker>,
     /// Markers sent since then, which may have been stored.
-    pending: Vec<Mark>,
+    pending: Vec<OwnershipMarker>,
 }
 
 /// The state of a site relative to the data directory.
@@ -49,14 +49,14 @@ pub(super) enum Comparison {
     Behind,
 }
 
-impl Record {
+impl MarkerRecord {
     /// Returns the record of a site that is known to hold `mark`.
-    pub(super) fn confirming(mark: Mark) -> Record {
-        Record { confirmed: Some(mark), pending: vec![] }
+    pub(super) fn confirming(mark: OwnershipMarker) -> MarkerRecord {
+        MarkerRecord { confirmed: Some(mark), pending: vec![] }
     }
 
     /// Returns the record to store before `next` replaces `found` on the site.
-    pub(super) fn announcing(&self, found: Option<Mark>, next: Mark) -> Record {
+    pub(super) fn announcing(&self, found: Option<OwnershipMarker>, next: OwnershipMarker) -> MarkerRecord {
         // An earlier attempt can still succeed as long as the site holds the marker that it expects.
         let mut pending = if found == self.confirmed { self.pending.clone() } else { vec![] };
         if !pending.contains(&next) {
@@ -65,10 +65,10 @@ impl Record {
         if pending.len() > MAX_PENDING {
             pending.remove(0);
         }
-        Record { confirmed: found, pending }
+        MarkerRecord { confirmed: found, pending }
     }
 
-    pub(super) fn compare(&self, found: Option<Mark>) -> Comparison {
+    pub(super) fn compare(&self, found: Option<OwnershipMarker>) -> Comparison {
         match (found, self.confirmed) {
             (None, None) => Comparison::Current,
             (None, Some(_)) => Comparison::Behind,
@@ -85,8 +85,8 @@ impl Record {
     ///
     /// A data directory is locked while in use, so an owner that ran in the same directory has stopped. In a cluster of
     /// several nodes (`is_replicated`), the election has fenced every owner in the record.
-    pub(super) fn owner_may_run(&self, found: Option<Mark>, directory: u64, is_replicated: bool) -> bool {
-        let is_elsewhere = |mark: Mark| mark.directory != directory;
+    pub(super) fn owner_may_run(&self, found: Option<OwnershipMarker>, directory: u64, is_replicated: bool) -> bool {
+        let is_elsewhere = |mark: OwnershipMarker| mark.directory != directory;
         match self.compare(found) {
             Comparison::Current => found.is_some_and(|mark| is_elsewhere(mark) && !mark.released && !is_replicated),
             Comparison::Ahead => found.is_some_and(is_elsewhere),
@@ -95,11 +95,17 @@ impl Record {
     }
 
     /// Returns the marker with which `holder` replaces `found`.
-    pub(super) fn next(&self, found: Option<Mark>, holder: u64, directory: u64, released: bool) -> Mark {
+    pub(super) fn next(
+        &self,
+        found: Option<OwnershipMarker>,
+        holder: u64,
+        directory: u64,
+        released: bool,
+    ) -> OwnershipMarker {
         let highest = found.into_iter().chain(self.confirmed).map(|mark| mark.count).max().unwrap_or(0);
         let renews = !released && found.is_some_and(|mark| mark.holder == holder);
         let step = if renews && self.compare(found) != Comparison::Behind { 1 } else { LARGE_STEP };
-        Mark { holder, directory, count: highest.saturating_add(step), released }
+        OwnershipMarker { holder, directory, count: highest.saturating_add(step), released }
     }
 }
 
@@ -111,8 +117,8 @@ mod tests {
     const ELSEWHERE: u64 = 2;
 
     /// Returns the record and the site's marker after each of `count` writes by one holder.
-    fn history(count: usize) -> Vec<(Record, Option<Mark>)> {
-        let mut states = vec![(Record::default(), None)];
+    fn history(count: usize) -> Vec<(MarkerRecord, Option<OwnershipMarker>)> {
+        let mut states = vec![(MarkerRecord::default(), None)];
         for at in 0..count {
             let (record, found) = states[at].clone();
             let next = record.next(found, 7, HERE, false);
@@ -147,7 +153,7 @@ mod tests {
         assert_eq!(record.compare(states[4].1), Comparison::Current);
         assert_eq!(record.compare(states[3].1), Comparison::Behind);
         assert_eq!(record.compare(None), Comparison::Behind);
-        let stopped = Record::confirming(record.next(states[6].1, 7, HERE, true));
+        let stopped = MarkerRecord::confirming(record.next(states[6].1, 7, HERE, true));
         assert_eq!(stopped.compare(states[6].1), Comparison::Behind);
     }
 
@@ -161,6 +167,6 @@ mod tests {
         assert!(record.owner_may_run(states[4].1, ELSEWHERE, true));
         assert!(record.owner_may_run(None, ELSEWHERE, true));
         let released = record.next(*found, 7, HERE, true);
-        assert!(!Record::confirming(released).owner_may_run(Some(released), ELSEWHERE, false));
+        assert!(!MarkerRecord::confirming(released).owner_may_run(Some(released), ELSEWHERE, false));
     }
 }

@@ -19,8 +19,8 @@ use atoll_model::{Catalog, ClusterId, Result, Site as Definition, SiteEngine, Si
 use atoll_ports::cluster::DataDirectory;
 use atoll_ports::site::{Branch, BranchOptions, ParticipantId, Site};
 use futures::future::join_all;
-use guard::{Guard, Purpose, RENEWAL_INTERVAL, RETRY_INTERVAL, Status, TAKEOVER_DELAY};
-use mark::Record;
+use guard::{OwnershipGuard, Purpose, RENEWAL_INTERVAL, RETRY_INTERVAL, Status, TAKEOVER_DELAY};
+use mark::MarkerRecord;
 use parking_lot::RwLock;
 use site::GuardedSite;
 use std::collections::{BTreeSet, HashMap};
@@ -50,21 +50,21 @@ pub(crate) trait DataLossHandler: Send + Sync {
 }
 
 /// State shared by all guards of one incarnation.
-struct Context {
+struct GuardContext {
     cluster: ClusterId,
     /// A random number that identifies this incarnation.
     holder: u64,
     /// The identity of the data directory.
     directory: u64,
     /// True if this node writes the markers.
-    leads: bool,
+    writes_markers: bool,
     /// True in a cluster of several nodes.
     is_replicated: bool,
     home: Arc<dyn Site>,
     links: Option<Arc<dyn Links>>,
 }
 
-impl Context {
+impl GuardContext {
     /// Returns the name of a site's marker, which is unique because several sites and Atoll databases can share a
     /// schema.
     fn mark_name(&self, site: SiteId) -> String {
@@ -73,19 +73,19 @@ impl Context {
 
     async fn branch(&self) -> Result<Arc<dyn Branch>> {
         if let Some(links) = &self.links {
-            links.caught_up().await?;
+            links.wait_until_caught_up().await?;
         }
         self.home.begin(BranchOptions::default()).await
     }
 
-    async fn load(&self, site: SiteId) -> Result<Record> {
+    async fn load(&self, site: SiteId) -> Result<MarkerRecord> {
         let branch = self.branch().await?;
-        let record = persist::read::<Record>(&*branch, "ownership marker", &record_key(site), FORMAT)?;
+        let record = persist::read::<MarkerRecord>(&*branch, "ownership marker", &record_key(site), FORMAT)?;
         branch.rollback();
         Ok(record.unwrap_or_default())
     }
 
-    async fn store(&self, site: SiteId, record: &Record) -> Result<()> {
+    async fn store(&self, site: SiteId, record: &MarkerRecord) -> Result<()> {
         let branch = self.branch().await?;
         persist::write(&*branch, &record_key(site), FORMAT, record)?;
         persist::require_durable(&*branch)?;
@@ -101,9 +101,9 @@ fn record_key(site: SiteId) -> Vec<u8> {
 #[derive(Default)]
 pub(crate) struct Ownership {
     /// Unset if the environment has no data directory. Sites are then used without markers.
-    context: OnceLock<Arc<Context>>,
+    context: OnceLock<Arc<GuardContext>>,
     directory: OnceLock<DataDirectory>,
-    guards: RwLock<HashMap<SiteId, Arc<Guard>>>,
+    guards: RwLock<HashMap<SiteId, Arc<OwnershipGuard>>>,
 }
 
 impl Ownership {
@@ -133,9 +133,16 @@ impl Ownership {
             }
             branch.commit().await?;
         }
-        let leads = links.as_ref().is_none_or(|links| links.lead() == links.me());
-        let context =
-            Context { cluster, holder: rand::random(), directory, leads, is_replicated: nodes > 1, home, links };
+        let writes_markers = links.as_ref().is_none_or(|links| links.coordinator_node() == links.me());
+        let context = GuardContext {
+            cluster,
+            holder: rand::random(),
+            directory,
+            writes_markers,
+            is_replicated: nodes > 1,
+            home,
+            links,
+        };
         self.context.get_or_init(|| Arc::new(context));
         self.directory.get_or_init(|| current);
         Ok(is_relocated)
@@ -149,7 +156,7 @@ impl Ownership {
     pub(crate) fn register(&self, definition: &Definition, open: impl FnOnce() -> Result<Arc<dyn Site>>) -> Result<()> {
         let is_database = matches!(definition.engine, SiteEngine::Postgres | SiteEngine::Mysql);
         let Some(context) = self.context.get().filter(|_| is_database) else { return Ok(()) };
-        let guard = Arc::new(Guard::new(context.clone(), definition.clone(), open()?));
+        let guard = Arc::new(OwnershipGuard::new(context.clone(), definition.clone(), open()?));
         let mut guards = self.guards.write();
         // Two tasks can open the same site at once.
         let is_known = guards.get(&definition.id).is_some_and(|known| known.definition.options == definition.options);
@@ -167,15 +174,15 @@ impl Ownership {
         }
     }
 
-    fn guard(&self, site: SiteId) -> Option<Arc<Guard>> {
+    fn guard(&self, site: SiteId) -> Option<Arc<OwnershipGuard>> {
         self.guards.read().get(&site).cloned()
     }
 
-    fn guard_of(&self, participant: ParticipantId) -> Option<Arc<Guard>> {
+    fn guard_of(&self, participant: ParticipantId) -> Option<Arc<OwnershipGuard>> {
         self.guards.read().values().find(|guard| guard.probe.participant() == participant).cloned()
     }
 
-    fn all(&self) -> Vec<Arc<Guard>> {
+    fn all(&self) -> Vec<Arc<OwnershipGuard>> {
         self.guards.read().values().cloned().collect()
     }
 
@@ -218,16 +225,17 @@ impl Ownership {
     }
 
     /// Updates the guards with what a new catalog stores on their sites.
-    pub(crate) fn follow(&self, catalog: &Catalog) {
+    pub(crate) fn apply_catalog(&self, catalog: &Catalog) {
         let guards = self.all();
         if guards.is_empty() {
             return;
         }
         let mut used = BTreeSet::new();
-        let mut marked: BTreeSet<SiteId> = catalog.groups().flat_map(|group| catalog.stored_at(group.id)).collect();
-        for fragment in catalog.tables.values().flat_map(|table| table.fragments.iter().chain(table.heirs())) {
-            used.extend(fragment.copies());
-            marked.extend(fragment.copies().filter(|site| !fragment.adopted.contains_key(site)));
+        let mut marked: BTreeSet<SiteId> = catalog.groups().flat_map(|group| catalog.storage_sites(group.id)).collect();
+        for fragment in catalog.tables.values().flat_map(|table| table.fragments.iter().chain(table.target_fragments()))
+        {
+            used.extend(fragment.all_replicas());
+            marked.extend(fragment.all_replicas().filter(|site| !fragment.adopted.contains_key(site)));
         }
         for guard in guards {
             let id = guard.definition.id;
@@ -249,7 +257,7 @@ impl Ownership {
 }
 
 /// Renews a site's marker and handles the loss of its data, until the site is dropped or altered or the node stops.
-async fn monitor(handler: Weak<dyn DataLossHandler>, guard: Arc<Guard>) {
+async fn monitor(handler: Weak<dyn DataLossHandler>, guard: Arc<OwnershipGuard>) {
     let site = guard.definition.id;
 
     let mut has_warned = false;
@@ -277,14 +285,14 @@ async fn monitor(handler: Weak<dyn DataLossHandler>, guard: Arc<Guard>) {
 }
 
 /// Takes a site's replicas out of service, and then reopens the site. After a crash, all steps are repeated.
-async fn record_loss(handler: &dyn DataLossHandler, guard: &Guard) -> Result<()> {
+async fn record_loss(handler: &dyn DataLossHandler, guard: &OwnershipGuard) -> Result<()> {
     handler.site_lost_data(guard.definition.id, &*guard.probe).await?;
     guard.check(&*guard.probe, Purpose::AcceptLoss).await;
     Ok(())
 }
 
 /// Rebuilds the embedded replicas that a restored directory shares with a newer site, and then opens the site.
-async fn take_over(handler: &dyn DataLossHandler, guard: &Guard) -> Result<()> {
+async fn take_over(handler: &dyn DataLossHandler, guard: &OwnershipGuard) -> Result<()> {
     handler.site_is_newer(guard.definition.id).await?;
     guard.check(&*guard.probe, Purpose::TakeOver).await;
     Ok(())

@@ -3,13 +3,13 @@
 //! Invariant: rows are read or written only while the guard is open. Any operation that can destroy another server's
 //! work (recovery, purging, terminating connections) is preceded by a new check.
 
-use super::guard::{Guard, Purpose, Status};
+use super::guard::{OwnershipGuard, Purpose, Status};
 use atoll_macros::dyn_async;
 use atoll_model::{FragmentId, Result, Row, SiteEngine, SiteId, Value};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
-    Branch, BranchOptions, Capacity, Finished, FragmentStatistics, Lost, ParticipantId, PreparedBranch, PreparedName,
-    Replica, Site, SiteTable,
+    Branch, BranchOptions, Capacity, FenceTarget, FinishOutcome, FragmentStatistics, ParticipantId, PreparedBranch,
+    PreparedName, Replica, Site, SiteTable,
 };
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 pub(super) struct GuardedSite {
     pub(super) site: Arc<dyn Site>,
-    pub(super) guard: Arc<Guard>,
+    pub(super) guard: Arc<OwnershipGuard>,
 }
 
 impl fmt::Debug for GuardedSite {
@@ -71,16 +71,16 @@ impl Site for GuardedSite {
         self.site.purge(fragment).await
     }
 
-    fn answers_queries(&self) -> bool {
-        self.site.answers_queries()
+    fn supports_query_pushdown(&self) -> bool {
+        self.site.supports_query_pushdown()
     }
 
     fn statement(&self, query: &SiteQuery) -> Result<String> {
         self.site.statement(query)
     }
 
-    fn updates_rows(&self) -> bool {
-        self.site.updates_rows()
+    fn supports_update_row(&self) -> bool {
+        self.site.supports_update_row()
     }
 
     async fn tables(&self, schema: &str) -> Result<Vec<SiteTable>> {
@@ -108,7 +108,7 @@ impl Site for GuardedSite {
     }
 
     /// Needs no check, because the name belongs to a transaction of this incarnation or comes from a checked list.
-    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<Finished> {
+    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
         self.site.finish(name, commit).await
     }
 
@@ -124,11 +124,11 @@ impl Site for GuardedSite {
         self.site.check_member_table(at).await
     }
 
-    async fn refuse(&self, lost: Lost) -> Result<()> {
+    async fn fence_incarnations(&self, lost: FenceTarget) -> Result<()> {
         // Fencing has a short deadline, and must not fail once this server is known to own the site.
         if matches!(self.guard.status(), Status::Pending | Status::Failed(_) | Status::Refused) {
             self.guard.verify(&*self.site, Purpose::Inspect).await?;
         }
-        self.site.refuse(lost).await
+        self.site.fence_incarnations(lost).await
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The catalog says which *heirs* are to take the place of which *sources* (`Table::splitting`); all writers write the
 //! heirs as well (`transaction/heirs.rs`). [`orders`] begins such a succession; at the node that leads, a task for each
-//! brings the heirs the rows that were there before, and switches ([`build`]). Every node counts what its transactions
+//! brings the heirs the rows that were there before, and switches ([`backfill`]). Every node counts what its transactions
 //! ask of each fragment ([`meter`]); [`load`] adds that up, [`policy`] says what follows from it, without I/O, and
 //! [`hot`] does that.
 //!
@@ -10,7 +10,7 @@
 //! only after their digests were seen to add up to those of the sources; what cannot be brought to an end is given up,
 //! and leaves the table as it was.
 
-mod build;
+mod backfill;
 mod hot;
 mod load;
 
@@ -19,9 +19,9 @@ mod policy;
 
 use crate::context::{CatalogObserver, NodeContext};
 use crate::meter;
-use crate::term::Question;
+use crate::term::NodeRequest;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, FragmentId, Reshape, Result};
+use atoll_model::{Error, FragmentId, RepartitionOp, Result};
 use atoll_ports::cluster::MoveInfo;
 use atoll_ports::splits::{FragmentLoad, HotFragment, Splitter};
 use futures::future::try_join_all;
@@ -31,18 +31,18 @@ use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 
 /// Number of finished repartitions retained for `atoll.moves`.
-const REMEMBERED: usize = 100;
+const MAX_FINISHED_REPARTITIONS: usize = 100;
 
 /// Identifies a repartition by the ID of its first target fragment in the root table.
-type Attempt = FragmentId;
+type RepartitionId = FragmentId;
 
 /// Runs the tasks that split and merge fragments, and tracks their progress.
 pub(crate) struct SplitManager {
     node: Arc<NodeContext>,
     /// Repartitions that have a task on this node.
-    building: Mutex<BTreeMap<Attempt, MoveInfo>>,
+    building: Mutex<BTreeMap<RepartitionId, MoveInfo>>,
     /// The most recently finished repartitions, each with its error if it failed.
-    ended: Mutex<VecDeque<(Attempt, MoveInfo, Option<Error>)>>,
+    ended: Mutex<VecDeque<(RepartitionId, MoveInfo, Option<Error>)>>,
     /// Notified when the catalog changes.
     changed: Arc<Notify>,
 }
@@ -68,17 +68,17 @@ impl SplitManager {
     }
 
     /// Returns the error for which this node has aborted, or is about to abort, a repartition.
-    pub(crate) fn given_up(&self, attempt: Attempt) -> Option<Error> {
+    pub(crate) fn abort_error(&self, attempt: RepartitionId) -> Option<Error> {
         self.ended.lock().iter().find(|(ended, ..)| *ended == attempt)?.2.clone()
     }
 
-    fn end(&self, attempt: Attempt, state: &'static str, error: Option<Error>) {
+    fn record_outcome(&self, attempt: RepartitionId, state: &'static str, error: Option<Error>) {
         let Some(info) = self.building.lock().get(&attempt).cloned() else { return };
         let last_error = error.as_ref().map(|error| error.message().to_owned());
         let mut ended = self.ended.lock();
         ended.retain(|(known, ..)| *known != attempt);
         ended.push_back((attempt, MoveInfo { state: state.into(), last_error, ..info }, error));
-        if ended.len() > REMEMBERED {
+        if ended.len() > MAX_FINISHED_REPARTITIONS {
             ended.pop_front();
         }
     }
@@ -96,9 +96,9 @@ async fn rotate_meters(manager: Weak<SplitManager>) {
 impl CatalogObserver for SplitManager {
     fn catalog_changed(self: Arc<Self>) {
         let definitions = self.node.catalog.current.load();
-        self.node.meters.follow(&definitions);
+        self.node.meters.apply_catalog(&definitions);
         if self.node.role.runs_maintenance() {
-            build::start_tasks(&self, &definitions);
+            backfill::start_tasks(&self, &definitions);
         }
         self.changed.notify_waiters();
     }
@@ -106,7 +106,7 @@ impl CatalogObserver for SplitManager {
 
 #[dyn_async]
 impl Splitter for SplitManager {
-    async fn reshape(&self, table: &str, reshape: Reshape) -> Result<()> {
+    async fn reshape(&self, table: &str, reshape: RepartitionOp) -> Result<()> {
         orders::reshape(self, table, reshape).await
     }
 
@@ -115,19 +115,19 @@ impl Splitter for SplitManager {
     }
 
     async fn loads(&self) -> Vec<FragmentLoad> {
-        let shown = |(fragment, load): (FragmentId, load::Load)| FragmentLoad {
+        let describe = |(fragment, load): (FragmentId, load::Load)| FragmentLoad {
             fragment,
             operations: load.operations,
             per_second: load.per_second,
-            hot_keys: load.heavy,
+            hot_keys: load.top_keys,
         };
-        load::gather(&self.node, None).await.into_iter().map(shown).collect()
+        load::gather(&self.node, None).await.into_iter().map(describe).collect()
     }
 
     async fn reset_loads(&self) -> Result<()> {
         self.node.meters.reset();
         let Some(term) = &self.node.role.term else { return Ok(()) };
-        try_join_all(term.others().into_iter().map(|who| term.ask::<()>(who.node, &Question::ResetLoads)))
+        try_join_all(term.other_members().into_iter().map(|peer| term.call::<()>(peer.node, &NodeRequest::ResetLoads)))
             .await
             .map(drop)
     }

@@ -3,15 +3,15 @@
 //! Invariant: if writers cannot keep the target fragments up to date, no catalog that lists them as targets is ever
 //! committed. A single transaction then starts, fills and switches.
 
-use super::{Attempt, SplitManager, load};
+use super::{RepartitionId, SplitManager, load};
 use crate::context::NodeContext;
 use crate::rows::Key;
 use crate::serving::maintenance_options;
-use crate::term::Question;
+use crate::term::NodeRequest;
 use crate::transaction::Txn;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, RelationId, Reshape, Result, SiteId, SuccessionStep,
-    Table,
+    Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, RelationId, RepartitionOp, RepartitionStep, Result,
+    SiteId, Table,
 };
 use atoll_ports::cluster::{SiteInfo, Transaction as _};
 use atoll_ports::site::BranchOptions;
@@ -21,78 +21,83 @@ use std::time::Duration;
 
 /// Lock timeout for starting a manual repartition. A load-based one uses a shorter timeout, so that writers do not wait
 /// long.
-const LOCK: Duration = Duration::from_secs(30);
-const LOCK_BY_LOAD: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+const AUTO_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of row keys sampled to find the median.
-const SAMPLED: usize = 4096;
+const MAX_SAMPLED_KEYS: usize = 4096;
 
 /// A repartition that has been started.
-pub(super) struct Begun {
+pub(super) struct StartedRepartition {
     table: RelationId,
-    attempt: Attempt,
+    attempt: RepartitionId,
     /// The table's generation before the switch.
     generation: u64,
     /// The names of the target fragments.
-    pub(super) heirs: Vec<String>,
+    pub(super) targets: Vec<String>,
 }
 
-pub(super) async fn reshape(manager: &SplitManager, table: &str, reshape: Reshape) -> Result<()> {
+pub(super) async fn reshape(manager: &SplitManager, table: &str, reshape: RepartitionOp) -> Result<()> {
     wait_for(manager, &begin(&manager.node, table, reshape, false).await?).await
 }
 
 /// Starts a repartition. One that runs entirely under table locks has also finished on return.
-pub(super) async fn begin(node: &Arc<NodeContext>, table: &str, mut reshape: Reshape, by_load: bool) -> Result<Begun> {
+pub(super) async fn begin(
+    node: &Arc<NodeContext>,
+    table: &str,
+    mut reshape: RepartitionOp,
+    by_load: bool,
+) -> Result<StartedRepartition> {
     let catalog = node.catalog.latest();
-    if let Reshape::Split { fragment, at: at @ None } = &mut reshape {
-        *at = halving_key(node, &catalog, catalog.fragment_named(Some(table), fragment)?).await?;
+    if let RepartitionOp::Split { fragment, at: at @ None } = &mut reshape {
+        *at = choose_split_key(node, &catalog, catalog.fragment_named(Some(table), fragment)?).await?;
     }
     let down = catalog.sites.keys().copied().filter(|site| node.sites.is_down(*site)).collect();
-    let lock_timeout = if by_load { LOCK_BY_LOAD } else { LOCK };
+    let lock_timeout = if by_load { AUTO_LOCK_TIMEOUT } else { LOCK_TIMEOUT };
     let txn = Txn::begin(node, BranchOptions { lock_timeout, ..BranchOptions::default() });
-    txn.apply(step(table, SuccessionStep::Begin { reshape, by_load, down })).await?;
+    txn.apply(step(table, RepartitionStep::Begin { reshape, by_load, down })).await?;
     let catalog = txn.catalog();
     let tables = catalog.table(table).map(|table| catalog.co_located_tables(table.id)).unwrap_or_default();
-    let Some((root, first)) = tables.first().and_then(|root| Some((root, root.heirs().first()?))) else {
+    let Some((root, first)) = tables.first().and_then(|root| Some((root, root.target_fragments().first()?))) else {
         return Err(Error::internal(format!("table \"{table}\" has no target fragments")));
     };
-    if tables.iter().any(|table| table.fills_heirs_under_lock()) {
+    if tables.iter().any(|table| table.fills_targets_under_lock()) {
         for table in &tables {
-            txn.target_fill().fill_heirs(table).await?;
+            txn.target_fill().fill_targets(table).await?;
         }
         switch(node, &txn, table).await?;
     } else {
         txn.commit().await?;
     }
-    let heirs = root.heirs().iter().map(|heir| heir.name.clone()).collect();
-    Ok(Begun { table: root.id, attempt: first.id, generation: root.splitting.generation, heirs })
+    let targets = root.target_fragments().iter().map(|target| target.name.clone()).collect();
+    Ok(StartedRepartition { table: root.id, attempt: first.id, generation: root.splitting.generation, targets })
 }
 
-pub(super) fn step(table: &str, step: SuccessionStep) -> CatalogCommand {
+pub(super) fn step(table: &str, step: RepartitionStep) -> CatalogCommand {
     CatalogCommand::Succession { table: table.to_owned(), step }
 }
 
 /// Switches to the target fragments and commits.
 pub(super) async fn switch(node: &Arc<NodeContext>, txn: &Txn, table: &str) -> Result<()> {
-    txn.apply(step(table, SuccessionStep::Switch)).await?;
-    let _serving = node.serving.change_serving().await?;
+    txn.apply(step(table, RepartitionStep::Switch)).await?;
+    let _serving = node.serving.lock_serving_exclusive().await?;
     txn.commit().await.map(drop)
 }
 
 /// Waits until the target fragments serve.
-pub(super) async fn wait_for(manager: &SplitManager, begun: &Begun) -> Result<()> {
+pub(super) async fn wait_for(manager: &SplitManager, started: &StartedRepartition) -> Result<()> {
     loop {
         let changed = manager.changed.notified();
         tokio::pin!(changed);
         changed.as_mut().enable();
-        match manager.node.catalog.latest().tables.get(&begun.table) {
-            Some(table) if table.splitting.generation > begun.generation => return Ok(()),
-            Some(table) if table.heirs().first().is_some_and(|heir| heir.id == begun.attempt) => {}
-            _ => return Err(failure(manager, begun.attempt).await?.unwrap_or_else(cancelled)),
+        match manager.node.catalog.latest().tables.get(&started.table) {
+            Some(table) if table.splitting.generation > started.generation => return Ok(()),
+            Some(table) if table.target_fragments().first().is_some_and(|target| target.id == started.attempt) => {}
+            _ => return Err(failure(manager, started.attempt).await?.unwrap_or_else(cancelled)),
         }
         tokio::select! {
             () = changed => {}
-            () = manager.node.role.term_ended() => return Err(term_ended()),
+            () = manager.node.role.term_ended() => return Err(coordinator_changed_error()),
         }
     }
 }
@@ -102,7 +107,7 @@ fn cancelled() -> Error {
         .detail("It was cancelled, or the table's definition or replicas were changed concurrently.")
 }
 
-fn term_ended() -> Error {
+fn coordinator_changed_error() -> Error {
     Error::new(
         ErrorKind::StatementCompletionUnknown,
         "the coordinator changed; the fragment split or merge continues on the new coordinator",
@@ -112,7 +117,7 @@ fn term_ended() -> Error {
 }
 
 /// Returns the key at which to split a range: the median of its load, or else of its rows.
-async fn halving_key(
+async fn choose_split_key(
     node: &Arc<NodeContext>,
     catalog: &Catalog,
     (table, at): (&Arc<Table>, usize),
@@ -120,15 +125,15 @@ async fn halving_key(
     if !matches!(table.fragments[at].bounds, FragmentBounds::Range { .. }) {
         return Ok(None);
     }
-    let loads = load::together(node, &catalog.co_located_tables(table.id)).await;
-    match loads.get(at).filter(|load| !load.ascends()).and_then(load::Load::halving_key) {
+    let loads = load::co_located_loads(node, &catalog.co_located_tables(table.id)).await;
+    match loads.get(at).filter(|load| !load.ascends()).and_then(load::Load::median_key) {
         Some(key) => Ok(Some(key)),
-        None => middle_key(node, table, at).await,
+        None => median_row_key(node, table, at).await,
     }
 }
 
 /// Returns the approximate median key of a fragment's rows. The sampling stride doubles whenever the sample is full.
-async fn middle_key(node: &Arc<NodeContext>, table: &Arc<Table>, at: usize) -> Result<Option<Key>> {
+async fn median_row_key(node: &Arc<NodeContext>, table: &Arc<Table>, at: usize) -> Result<Option<Key>> {
     let txn = Txn::begin(node, BranchOptions { read_only: true, ..maintenance_options() });
     let mut rows = txn.storage().stored_columns(table, at, None, &table.fragmentation_positions()).await?;
     let (mut keys, mut stride, mut seen) = (vec![], 1u64, 0u64);
@@ -138,19 +143,19 @@ async fn middle_key(node: &Arc<NodeContext>, table: &Arc<Table>, at: usize) -> R
                 keys.push((key, 1.0));
             }
             seen += 1;
-            if keys.len() == SAMPLED {
+            if keys.len() == MAX_SAMPLED_KEYS {
                 keys = keys.into_iter().step_by(2).collect();
                 stride *= 2;
             }
         }
     }
-    Ok(load::halving(&keys))
+    Ok(load::weighted_median(&keys))
 }
 
 /// Returns the error that ended a repartition, as the coordinator recorded it.
-async fn failure(manager: &SplitManager, attempt: Attempt) -> Result<Option<Error>> {
-    match manager.node.role.follows() {
-        None => Ok(manager.given_up(attempt)),
-        Some(term) => term.ask_lead(&Question::HeldUp(attempt, SiteId(0))).await,
+async fn failure(manager: &SplitManager, attempt: RepartitionId) -> Result<Option<Error>> {
+    match manager.node.role.follower_term() {
+        None => Ok(manager.abort_error(attempt)),
+        Some(term) => term.call_coordinator(&NodeRequest::BackfillError(attempt, SiteId(0))).await,
     }
 }

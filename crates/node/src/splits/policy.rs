@@ -14,26 +14,26 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Minimum operations per second for a fragment to be split automatically.
-pub(super) const FLOOR: f64 = 50.0;
+pub(super) const MIN_HOT_RATE: f64 = 50.0;
 
 /// A hot fragment has at least this multiple of the mean load of the others.
-const ABOVE_OTHERS: f64 = 3.0;
+const HOT_MEAN_FACTOR: f64 = 3.0;
 /// A hot fragment has at least this share of the table's load.
-const SHARE: f64 = 0.125;
+const HOT_MIN_SHARE: f64 = 0.125;
 
 /// Two fragments are cold if their combined load is below this fraction of the merged fragment's split threshold.
-const COLD: f64 = 0.25;
+const COLD_FRACTION: f64 = 0.25;
 
 /// Time for which a fragment must be hot before it is split.
-const HOT_FOR: Duration = Duration::from_secs(3);
-const COLD_FOR: Duration = Duration::from_secs(120);
+const SPLIT_DELAY: Duration = Duration::from_secs(3);
+const MERGE_DELAY: Duration = Duration::from_secs(120);
 
 /// Quiet period after a repartition, until the load on the new fragments is known.
-const SETTLING: Duration = Duration::from_secs(5);
-const RETRY: Duration = Duration::from_secs(15);
+const COOLDOWN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(15);
 
 /// Number of fragments at which load-based splitting of a table stops.
-pub(super) const MOST_FRAGMENTS: usize = 256;
+pub(super) const MAX_FRAGMENTS: usize = 256;
 
 /// The action to take, with fragment positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,19 +44,19 @@ pub(super) enum Decision {
 
 /// The reason why a hot fragment is not split.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Obstacle {
+pub(super) enum SplitObstacle {
     /// The fragment is neither a hash nor a range fragment.
-    Kind,
+    UnsupportedKind,
     /// The table already has [`MAX_FRAGMENTS`] fragments.
-    TooMany,
+    TooManyFragments,
     /// One key dominates the load, so the new fragment with that key would be just as hot.
-    OneKey(Key),
+    DominantKey(Key),
 }
 
 /// Returns the load at which a fragment is hot, given its own load, the table's total load and the number of other
 /// fragments.
 fn threshold(own: f64, all: f64, others: usize, floor: f64) -> f64 {
-    floor.max(SHARE * all).max(ABOVE_OTHERS * (all - own) / others.max(1) as f64)
+    floor.max(HOT_MIN_SHARE * all).max(HOT_MEAN_FACTOR * (all - own) / others.max(1) as f64)
 }
 
 /// Returns the positions of the hot fragments, hottest first.
@@ -68,21 +68,21 @@ pub(super) fn hot(loads: &[f64], floor: f64) -> Vec<usize> {
     hot
 }
 
-pub(super) fn obstacle(table: &Table, at: usize, load: &Load) -> Option<Obstacle> {
+pub(super) fn obstacle(table: &Table, at: usize, load: &Load) -> Option<SplitObstacle> {
     match table.fragments[at].bounds {
         FragmentBounds::Hash { .. } | FragmentBounds::Range { .. } => {
-            let too_many = (table.fragments.len() >= MOST_FRAGMENTS).then_some(Obstacle::TooMany);
-            too_many.or_else(|| load.dominant_key().map(Obstacle::OneKey))
+            let too_many = (table.fragments.len() >= MAX_FRAGMENTS).then_some(SplitObstacle::TooManyFragments);
+            too_many.or_else(|| load.dominant_key().map(SplitObstacle::DominantKey))
         }
-        _ => Some(Obstacle::Kind),
+        _ => Some(SplitObstacle::UnsupportedKind),
     }
 }
 
 /// Returns the lower and upper halves of each fragment that was split by load, if neither has been split since.
 fn siblings(table: &Table) -> Vec<(usize, usize)> {
     use FragmentBounds::{Hash, Range};
-    let find = |is: &dyn Fn(&FragmentBounds) -> bool| table.fragments.iter().position(|f| is(&f.bounds));
-    let heirs = |whole: &FragmentBounds| {
+    let find = |predicate: &dyn Fn(&FragmentBounds) -> bool| table.fragments.iter().position(|f| predicate(&f.bounds));
+    let halves = |whole: &FragmentBounds| {
         let lower = find(&|bounds| match (whole, bounds) {
             (Hash { remainder, .. }, Hash { remainder: own, .. }) => remainder == own,
             (Range { from, .. }, Range { from: own, .. }) => compare_bounds(from, own).is_eq(),
@@ -90,7 +90,7 @@ fn siblings(table: &Table) -> Vec<(usize, usize)> {
         })?;
         Some((lower, find(&|upper| table.fragments[lower].bounds.merged_with(upper).as_ref() == Some(whole))?))
     };
-    table.splitting.by_load.iter().filter_map(heirs).collect()
+    table.splitting.by_load.iter().filter_map(halves).collect()
 }
 
 /// The policy state for one table. Times are relative to an arbitrary origin.
@@ -110,38 +110,40 @@ impl Policy {
         let (all, id) = (rates.iter().sum(), |at: usize| table.fragments[at].id);
         let is_cold = |(a, b): &(usize, usize)| {
             let both = rates[*a] + rates[*b];
-            both < COLD * threshold(both, all, rates.len() - 2, FLOOR)
+            both < COLD_FRACTION * threshold(both, all, rates.len() - 2, MIN_HOT_RATE)
         };
-        let (hot, cold): (_, Vec<_>) = (hot(&rates, FLOOR), siblings(table).into_iter().filter(is_cold).collect());
-        self.hot = lasting(&self.hot, hot.iter().map(|at| id(*at)), now);
-        self.cold = lasting(&self.cold, cold.iter().map(|(a, b)| (id(*a), id(*b))), now);
+        let (hot, cold): (_, Vec<_>) =
+            (hot(&rates, MIN_HOT_RATE), siblings(table).into_iter().filter(is_cold).collect());
+        self.hot = update_since(&self.hot, hot.iter().map(|at| id(*at)), now);
+        self.cold = update_since(&self.cold, cold.iter().map(|(a, b)| (id(*a), id(*b))), now);
         if table.splitting.succession.is_some() {
-            self.quiet_until = now + RETRY;
+            self.quiet_until = now + RETRY_DELAY;
         } else if std::mem::replace(&mut self.generation, table.splitting.generation) != table.splitting.generation {
-            self.quiet_until = now + SETTLING;
+            self.quiet_until = now + COOLDOWN;
         }
         if now < self.quiet_until {
             return None;
         }
         let helps = |at: usize| {
-            let moves_on = matches!(table.fragments[at].bounds, FragmentBounds::Range { .. }) && loads[at].ascends();
-            !moves_on && obstacle(table, at, &loads[at]).is_none()
+            let is_ascending =
+                matches!(table.fragments[at].bounds, FragmentBounds::Range { .. }) && loads[at].ascends();
+            !is_ascending && obstacle(table, at, &loads[at]).is_none()
         };
-        let split = hot.into_iter().find(|at| now >= self.hot[&id(*at)] + HOT_FOR && helps(*at));
-        let merge = || cold.into_iter().find(|(a, b)| now >= self.cold[&(id(*a), id(*b))] + COLD_FOR);
+        let split = hot.into_iter().find(|at| now >= self.hot[&id(*at)] + SPLIT_DELAY && helps(*at));
+        let merge = || cold.into_iter().find(|(a, b)| now >= self.cold[&(id(*a), id(*b))] + MERGE_DELAY);
         let decision = split.map(Decision::Split).or_else(|| merge().map(|(a, b)| Decision::Merge(a, b)))?;
-        self.quiet_until = now + RETRY;
+        self.quiet_until = now + RETRY_DELAY;
         Some(decision)
     }
 }
 
 /// Returns the time since which each item in `current` has been in its state. New items start at `now`.
-fn lasting<K: Ord>(
-    known: &BTreeMap<K, Duration>,
-    now_so: impl Iterator<Item = K>,
+fn update_since<K: Ord>(
+    previous: &BTreeMap<K, Duration>,
+    current: impl Iterator<Item = K>,
     now: Duration,
 ) -> BTreeMap<K, Duration> {
-    now_so.map(|what| (known.get(&what).copied().unwrap_or(now), what)).map(|(since, what)| (what, since)).collect()
+    current.map(|item| (previous.get(&item).copied().unwrap_or(now), item)).map(|(since, item)| (item, since)).collect()
 }
 
 #[cfg(test)]

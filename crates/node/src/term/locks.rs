@@ -1,11 +1,11 @@
-//! This node's cluster-wide locks: the driver of [`atoll_protocol::locks::Cache`].
+//! This node's cluster-wide locks: the driver of [`atoll_protocol::locks::LockCache`].
 //!
 //! Invariant: messages to the lock manager are sent in the order in which the cache was changed.
 
-use super::wire::{Resource, Said};
-use super::{Term, over};
+use super::wire::{MemberMessage, Resource};
+use super::{Term, term_ended};
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_protocol::locks::{Cache, Left, Mode, Taken, Told};
+use atoll_protocol::locks::{AcquireResult, LockCache, LockDowngrade, LockNotification, Mode};
 use parking_lot::Mutex;
 use std::fmt;
 use std::sync::Arc;
@@ -13,52 +13,52 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 
-pub(super) struct Locks {
-    cache: Mutex<Cache<Resource>>,
+pub(super) struct ClusterLocks {
+    cache: Mutex<LockCache<Resource>>,
     /// Messages to the lock manager: a few for each lock.
-    out: UnboundedSender<Said>,
+    out: UnboundedSender<MemberMessage>,
     granted: Notify,
 }
 
 /// A cluster-wide lock that a transaction holds or requests.
-pub(crate) type Lock = (Resource, Mode);
+pub(crate) type ClusterLock = (Resource, Mode);
 
 /// A cluster-wide lock held by a transaction. Dropping it returns the lock to the node's cache.
-pub(crate) struct Guard {
+pub(crate) struct ClusterLockGuard {
     term: Arc<Term>,
     resource: Resource,
     mode: Mode,
 }
 
-impl Locks {
-    pub(super) fn new(out: UnboundedSender<Said>) -> Locks {
-        Locks { cache: Mutex::default(), out, granted: Notify::new() }
+impl ClusterLocks {
+    pub(super) fn new(out: UnboundedSender<MemberMessage>) -> ClusterLocks {
+        ClusterLocks { cache: Mutex::default(), out, granted: Notify::new() }
     }
 
     /// Sends a message to the lock manager. A closed channel means that this node has left the term and lost its locks.
-    fn say(&self, said: Said) {
-        let _ = self.out.send(said);
+    fn send(&self, message: MemberMessage) {
+        let _ = self.out.send(message);
     }
 
-    fn say_left(&self, resource: Resource, left: Option<Left>) {
+    fn send_release(&self, resource: Resource, left: Option<LockDowngrade>) {
         if let Some((keep, number)) = left {
-            self.say(Said::Keeps(resource, keep, number));
+            self.send(MemberMessage::ReleaseLock(resource, keep, number));
         }
     }
 
-    pub(super) fn has(&self, resource: Resource) -> Option<Mode> {
-        self.cache.lock().has(resource)
+    pub(super) fn held_mode(&self, resource: Resource) -> Option<Mode> {
+        self.cache.lock().held_mode(resource)
     }
 
     /// Notifies the coordinator that this node is leaving.
-    pub(super) fn leaves_all(&self) {
-        self.say(Said::Leaves);
+    pub(super) fn send_leave(&self) {
+        self.send(MemberMessage::Leave);
     }
 
-    pub(super) fn hears(&self, told: Told<Resource>) {
+    pub(super) fn handle_notice(&self, notice: LockNotification<Resource>) {
         let mut cache = self.cache.lock();
-        if let Some((resource, left)) = cache.hears(told) {
-            self.say_left(resource, Some(left));
+        if let Some((resource, left)) = cache.handle_notification(notice) {
+            self.send_release(resource, Some(left));
         }
         drop(cache);
         self.granted.notify_waiters();
@@ -70,25 +70,30 @@ impl Term {
     ///
     /// # Errors
     /// `LockTimeout`, or `CoordinatorChanged` if this node has left the term.
-    pub(crate) async fn lock(self: &Arc<Self>, resource: Resource, mode: Mode, timeout: Duration) -> Result<Guard> {
-        if self.takes(resource, mode) {
-            return Ok(Guard { term: self.clone(), resource, mode });
+    pub(crate) async fn lock(
+        self: &Arc<Self>,
+        resource: Resource,
+        mode: Mode,
+        timeout: Duration,
+    ) -> Result<ClusterLockGuard> {
+        if self.try_lock(resource, mode) {
+            return Ok(ClusterLockGuard { term: self.clone(), resource, mode });
         }
-        self.locks.cache.lock().waits(resource, mode);
-        let _waiting = Waiting(self, resource, mode);
-        let taken = async {
+        self.locks.cache.lock().add_waiter(resource, mode);
+        let _waiting = WaitGuard(self, resource, mode);
+        let acquired = async {
             loop {
                 let granted = self.locks.granted.notified();
                 tokio::pin!(granted);
                 // Register for the notification before checking, so that no grant is missed.
                 granted.as_mut().enable();
-                if self.takes(resource, mode) {
+                if self.try_lock(resource, mode) {
                     return;
                 }
                 granted.await;
             }
         };
-        let late = async {
+        let timed_out = async {
             if timeout.is_zero() {
                 std::future::pending::<()>().await;
             }
@@ -96,62 +101,62 @@ impl Term {
         };
         tokio::select! {
             biased;
-            () = taken => Ok(Guard { term: self.clone(), resource, mode }),
-            () = self.ended() => Err(over()),
-            () = late => Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout")
+            () = acquired => Ok(ClusterLockGuard { term: self.clone(), resource, mode }),
+            () = self.ended() => Err(term_ended()),
+            () = timed_out => Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout")
                 .detail("A transaction on another node holds a conflicting lock.")),
         }
     }
 
-    fn takes(&self, resource: Resource, mode: Mode) -> bool {
+    fn try_lock(&self, resource: Resource, mode: Mode) -> bool {
         let mut cache = self.locks.cache.lock();
-        match cache.takes(resource, mode) {
-            Taken::Here => return true,
-            Taken::Ask => self.locks.say(Said::Wants(resource, mode)),
-            Taken::Wait => {}
+        match cache.try_acquire(resource, mode) {
+            AcquireResult::Acquired => return true,
+            AcquireResult::MustRequest => self.locks.send(MemberMessage::RequestLock(resource, mode)),
+            AcquireResult::Pending => {}
         }
         false
     }
 
     /// Returns the highest value attached to a lock. The caller must hold the lock.
-    pub(crate) fn number(&self, resource: Resource) -> u64 {
+    pub(crate) fn lock_value(&self, resource: Resource) -> u64 {
         self.locks.cache.lock().number(resource)
     }
 
     /// Attaches a value to a lock, which is passed to the next node that acquires it.
-    pub(crate) fn note(&self, resource: Resource, number: u64) {
-        self.locks.cache.lock().note(resource, number);
+    pub(crate) fn set_lock_value(&self, resource: Resource, number: u64) {
+        self.locks.cache.lock().raise_number(resource, number);
     }
 }
 
 /// Unregisters a waiting transaction on drop.
-struct Waiting<'a>(&'a Term, Resource, Mode);
+struct WaitGuard<'a>(&'a Term, Resource, Mode);
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
-        let Waiting(term, resource, mode) = self;
+        let WaitGuard(term, resource, mode) = self;
         let mut cache = term.locks.cache.lock();
-        let left = cache.leaves(*resource, *mode);
-        term.locks.say_left(*resource, left);
+        let left = cache.remove_waiter(*resource, *mode);
+        term.locks.send_release(*resource, left);
     }
 }
 
-impl Guard {
+impl ClusterLockGuard {
     /// Returns the lock's resource and mode.
-    pub(crate) fn lock(&self) -> Lock {
+    pub(crate) fn lock(&self) -> ClusterLock {
         (self.resource, self.mode)
     }
 }
 
-impl Drop for Guard {
+impl Drop for ClusterLockGuard {
     fn drop(&mut self) {
         let mut cache = self.term.locks.cache.lock();
-        let left = cache.gives(self.resource, self.mode);
-        self.term.locks.say_left(self.resource, left);
+        let left = cache.release(self.resource, self.mode);
+        self.term.locks.send_release(self.resource, left);
     }
 }
 
-impl fmt::Debug for Guard {
+impl fmt::Debug for ClusterLockGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Guard({:?}, {:?})", self.resource, self.mode)
     }

@@ -3,18 +3,18 @@
 //!
 //! Invariant: this node's membership ends when the stream closes or the lease expires.
 
-use super::locks::Locks;
-use super::wire::{self, Heard, Opening, Said};
-use super::{Links, Term, over};
+use super::locks::ClusterLocks;
+use super::wire::{self, LeaderMessage, MemberMessage, StreamRequest};
+use super::{Links, Term, term_ended};
 use atoll_model::Result;
-use atoll_ports::transport::{Conversation, Incoming, Outgoing};
+use atoll_ports::transport::{Incoming, Outgoing, RpcStream};
 use atoll_protocol::Incarnation;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
 /// Interval between heartbeats, which is a fraction of the lease.
-const SIGN: Duration = Duration::from_millis(150);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
 
 impl Term {
     /// Enters a term that another node coordinates. Returns when all members have acknowledged this node.
@@ -23,24 +23,24 @@ impl Term {
     /// A transport error, or the coordinator's reason for not admitting this node.
     pub(crate) async fn enter(links: Arc<dyn Links>) -> Result<Arc<Term>> {
         let epoch = links.epoch();
-        let opening = wire::encode(epoch, &Opening::Enter { writer: links.writer() })?;
-        let Conversation { outgoing, mut incoming } = links.converse(links.lead(), opening).await?;
+        let opening = wire::encode(epoch, &StreamRequest::Enter { writer: links.writer() })?;
+        let RpcStream { outgoing, mut incoming } = links.open_stream(links.coordinator_node(), opening).await?;
         // Until admission, the coordinator treats the open stream as a heartbeat.
         let me = loop {
-            let message = incoming.next().await.ok_or_else(over)??;
-            if let Heard::Admitted(me) = wire::decode(epoch, &message)? {
+            let message = incoming.next().await.ok_or_else(term_ended)??;
+            if let LeaderMessage::Admitted(me) = wire::decode(epoch, &message)? {
                 break me;
             }
         };
-        let (out, said) = mpsc::unbounded_channel();
-        let term = Arc::new(Term::new(links, me, Locks::new(out.clone())));
+        let (out, queued) = mpsc::unbounded_channel();
+        let term = Arc::new(Term::new(links, me, ClusterLocks::new(out.clone())));
         // This node has no record of earlier partially applied commits.
-        term.doubt(None);
-        term.clone().attend(outgoing, incoming, out, said);
+        term.mark_unapplied(None);
+        term.clone().spawn_stream_tasks(outgoing, incoming, out, queued);
         // The node gets its lease with the response to its first heartbeat.
         while term.check().is_err() {
-            if term.is_over() {
-                return Err(over());
+            if term.has_ended() {
+                return Err(term_ended());
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -48,27 +48,27 @@ impl Term {
     }
 
     /// Creates the coordinator's own membership, using one end of a loopback stream.
-    pub(crate) fn leading(links: Arc<dyn Links>, me: Incarnation, own: Conversation) -> Arc<Term> {
-        let (out, said) = mpsc::unbounded_channel();
-        let term = Arc::new(Term::new(links, me, Locks::new(out.clone())));
-        term.clone().attend(own.outgoing, own.incoming, out, said);
+    pub(crate) fn for_coordinator(links: Arc<dyn Links>, me: Incarnation, own: RpcStream) -> Arc<Term> {
+        let (out, queued) = mpsc::unbounded_channel();
+        let term = Arc::new(Term::new(links, me, ClusterLocks::new(out.clone())));
+        term.clone().spawn_stream_tasks(own.outgoing, own.incoming, out, queued);
         term
     }
 
     /// Spawns the tasks that serve the stream. When one of them ends, so does this node's membership.
-    fn attend(
+    fn spawn_stream_tasks(
         self: Arc<Self>,
         outgoing: Outgoing,
         incoming: Incoming,
-        out: UnboundedSender<Said>,
-        said: UnboundedReceiver<Said>,
+        out: UnboundedSender<MemberMessage>,
+        queued: UnboundedReceiver<MemberMessage>,
     ) {
         let epoch = self.links.epoch();
         tokio::spawn(async move {
             let ended = tokio::select! {
-                ended = pass_on(epoch, said, outgoing) => ended,
+                ended = forward_messages(epoch, queued, outgoing) => ended,
                 ended = self.listen(incoming, &out) => ended,
-                ended = self.show(&out) => ended,
+                ended = self.send_heartbeats(&out) => ended,
                 () = self.ended() => Ok(()),
             };
             if let Err(error) = ended {
@@ -78,19 +78,19 @@ impl Term {
         });
     }
 
-    async fn listen(&self, mut incoming: Incoming, out: &UnboundedSender<Said>) -> Result<()> {
+    async fn listen(&self, mut incoming: Incoming, out: &UnboundedSender<MemberMessage>) -> Result<()> {
         while let Some(message) = incoming.next().await {
             match wire::decode(self.links.epoch(), &message?)? {
-                Heard::Lock(told) => self.locks.hears(told),
-                Heard::Lease(sign, lease) => self.extend(sign, lease),
-                Heard::View(version, view) => {
-                    self.learn(view).await?;
-                    let _ = out.send(Said::Knows(version));
+                LeaderMessage::Lock(notice) => self.locks.handle_notice(notice),
+                LeaderMessage::Lease(sent_at, lease) => self.extend_lease(sent_at, lease),
+                LeaderMessage::View(version, view) => {
+                    self.install_view(view).await?;
+                    let _ = out.send(MemberMessage::AckView(version));
                 }
-                Heard::Admitted(_) => {}
+                LeaderMessage::Admitted(_) => {}
             }
         }
-        Err(over())
+        Err(term_ended())
     }
 
     /// Installs a new view. Departed members are fenced at the local sites, and reads wait for their partially applied
@@ -98,14 +98,14 @@ impl Term {
     ///
     /// This also fences incarnations that left before this node entered, because incarnations enter a term in numeric
     /// order.
-    async fn learn(&self, view: Vec<Incarnation>) -> Result<()> {
+    async fn install_view(&self, view: Vec<Incarnation>) -> Result<()> {
         let last = {
             let mut known = self.view.lock();
-            if known.iter().any(|who| !view.contains(who)) {
+            if known.iter().any(|member| !view.contains(member)) {
                 // Do this before installing the view, after which departed members are no longer consulted.
-                self.doubt(None);
+                self.mark_unapplied(None);
             }
-            let last = known.iter().chain(&view).map(|who| who.run).max();
+            let last = known.iter().chain(&view).map(|member| member.run).max();
             known.clone_from(&view);
             last.unwrap_or(0)
         };
@@ -113,14 +113,14 @@ impl Term {
     }
 
     /// Sends heartbeats until the lease expires. The coordinator sends none.
-    async fn show(&self, out: &UnboundedSender<Said>) -> Result<()> {
-        if self.leads() {
+    async fn send_heartbeats(&self, out: &UnboundedSender<MemberMessage>) -> Result<()> {
+        if self.is_coordinator() {
             return std::future::pending().await;
         }
         let first = self.now();
         loop {
-            let _ = out.send(Said::Alive(self.now()));
-            tokio::time::sleep(SIGN).await;
+            let _ = out.send(MemberMessage::Heartbeat(self.now()));
+            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
             // Allow extra time for the first responses.
             if self.now() > first + 2_000_000 {
                 self.check()?;
@@ -130,15 +130,15 @@ impl Term {
 
     /// Leaves the term cleanly. Call it when this node has no work in progress.
     pub(crate) async fn leave(&self) {
-        self.locks.leaves_all();
+        self.locks.send_leave();
         // The coordinator closes the stream once all members have acknowledged the departure.
         let _ = tokio::time::timeout(Duration::from_secs(2), self.ended()).await;
     }
 }
 
-async fn pass_on(epoch: u64, mut said: UnboundedReceiver<Said>, outgoing: Outgoing) -> Result<()> {
-    while let Some(said) = said.recv().await {
-        outgoing.send(wire::encode(epoch, &said)?).await?;
+async fn forward_messages(epoch: u64, mut queued: UnboundedReceiver<MemberMessage>, outgoing: Outgoing) -> Result<()> {
+    while let Some(queued) = queued.recv().await {
+        outgoing.send(wire::encode(epoch, &queued)?).await?;
     }
     Ok(())
 }

@@ -24,19 +24,19 @@ mod member;
 mod reads;
 pub(crate) mod wire;
 
-pub(crate) use locks::{Guard, Lock};
-pub(crate) use reads::{Asker, Elsewhere};
-pub(crate) use wire::{Question, Resource, Turn};
+pub(crate) use locks::{ClusterLock, ClusterLockGuard};
+pub(crate) use reads::{RemoteReader, RemoteWatch};
+pub(crate) use wire::{NodeRequest, ReadInstruction, Resource};
 
 use crate::persist::Purge;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, ParticipantId, Result, Timestamp};
-use atoll_ports::transport::Conversation;
+use atoll_ports::transport::RpcStream;
 use atoll_protocol::Incarnation;
 use atoll_protocol::locks::Mode;
 use bytes::Bytes;
 use futures::future::join_all;
-use locks::Locks;
+use locks::ClusterLocks;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::collections::HashMap;
@@ -48,13 +48,13 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Timeout for a request that only reads in-memory state.
-const SOON: Duration = Duration::from_secs(1);
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time within which a node is certain to detect the failure of the coordinator.
-const LEASE: Duration = Duration::from_secs(2);
+const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Delay before retrying a request to an unresponsive node.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Communication between the nodes of a term, and fencing of failed nodes. Implemented by the code that wires up a
 /// node.
@@ -64,7 +64,7 @@ pub trait Links: Send + Sync {
     fn me(&self) -> NodeId;
 
     /// Returns the coordinator of the term.
-    fn lead(&self) -> NodeId;
+    fn coordinator_node(&self) -> NodeId;
 
     /// Returns the term's number, which increases from term to term.
     fn epoch(&self) -> u64;
@@ -73,28 +73,28 @@ pub trait Links: Send + Sync {
     ///
     /// # Errors
     /// The remote error, or a transport error.
-    async fn ask(&self, node: NodeId, question: Bytes, within: Duration) -> Result<Bytes>;
+    async fn call(&self, node: NodeId, request: Bytes, timeout: Duration) -> Result<Bytes>;
 
     /// Opens a stream to the [`crate::Node`] on another node.
     ///
     /// # Errors
     /// A transport error.
-    async fn converse(&self, node: NodeId, opening: Bytes) -> Result<Conversation>;
+    async fn open_stream(&self, node: NodeId, opening: Bytes) -> Result<RpcStream>;
 
     /// Returns the time for which no other node can become the coordinator, if this node is the coordinator.
-    fn tenure(&self) -> Duration;
+    fn remaining_tenure(&self) -> Duration;
 
     /// Returns the time for which nodes may still act in earlier terms, if this node is the coordinator.
-    fn grace(&self) -> Duration;
+    fn remaining_grace(&self) -> Duration;
 
     /// Resolves when a later term has started and no node acts in this one any more.
-    async fn outlived(&self);
+    async fn wait_until_superseded(&self);
 
     /// Waits until this node has applied all earlier commits to the replicated metadata.
     ///
     /// # Errors
     /// `SiteUnavailable` if it cannot catch up.
-    async fn caught_up(&self) -> Result<()>;
+    async fn wait_until_caught_up(&self) -> Result<()>;
 
     /// Returns the writer ID under which this node commits to the replicated metadata.
     fn writer(&self) -> u64;
@@ -138,44 +138,45 @@ pub(crate) struct Term {
     me: Incarnation,
     began: Instant,
     /// Expiry of this node's lease, in microseconds since `began`.
-    until: AtomicU64,
+    lease_expiry: AtomicU64,
     view: Mutex<Vec<Incarnation>>,
-    locks: Locks,
-    clearance: Mutex<Clearance>,
-    over: watch::Sender<bool>,
+    locks: ClusterLocks,
+    unapplied: Mutex<UnappliedCommitTracker>,
+    term_ended: watch::Sender<bool>,
 }
 
 /// Tracks the participants at which a read may miss acknowledged commits unless it consults all nodes first.
 #[derive(Default)]
-struct Clearance {
+struct UnappliedCommitTracker {
     /// Version counter, incremented by each event that may leave commits unapplied.
-    doubts: u64,
+    version: u64,
     /// Version of the last node failure, which affects all participants.
-    all: u64,
-    all_at: Option<Instant>,
-    some: HashMap<ParticipantId, u64>,
+    last_failure: u64,
+    last_failure_at: Option<Instant>,
+    by_participant: HashMap<ParticipantId, u64>,
     /// For each participant, the last version that all nodes have confirmed as applied.
-    cleared: HashMap<ParticipantId, u64>,
+    confirmed: HashMap<ParticipantId, u64>,
 }
 
-impl Clearance {
-    fn doubt(&self, participant: ParticipantId) -> Option<u64> {
-        let last = self.some.get(&participant).map_or(self.all, |doubt| self.all.max(*doubt));
-        (last > self.cleared.get(&participant).copied().unwrap_or(0)).then_some(last)
+impl UnappliedCommitTracker {
+    fn outstanding_version(&self, participant: ParticipantId) -> Option<u64> {
+        let last =
+            self.by_participant.get(&participant).map_or(self.last_failure, |version| self.last_failure.max(*version));
+        (last > self.confirmed.get(&participant).copied().unwrap_or(0)).then_some(last)
     }
 }
 
 impl Term {
-    fn new(links: Arc<dyn Links>, me: Incarnation, locks: Locks) -> Term {
+    fn new(links: Arc<dyn Links>, me: Incarnation, locks: ClusterLocks) -> Term {
         Term {
             links,
             me,
             began: Instant::now(),
-            until: AtomicU64::new(0),
+            lease_expiry: AtomicU64::new(0),
             view: Mutex::new(vec![me]),
             locks,
-            clearance: Mutex::default(),
-            over: watch::Sender::new(false),
+            unapplied: Mutex::default(),
+            term_ended: watch::Sender::new(false),
         }
     }
 
@@ -184,8 +185,8 @@ impl Term {
         self.me
     }
 
-    pub(crate) fn leads(&self) -> bool {
-        self.links.lead() == self.me.node
+    pub(crate) fn is_coordinator(&self) -> bool {
+        self.links.coordinator_node() == self.me.node
     }
 
     pub(crate) fn links(&self) -> &dyn Links {
@@ -194,17 +195,17 @@ impl Term {
 
     /// Ends this node's membership in the term.
     pub(crate) fn end(&self) {
-        self.over.send_replace(true);
+        self.term_ended.send_replace(true);
     }
 
-    fn is_over(&self) -> bool {
-        *self.over.borrow()
+    fn has_ended(&self) -> bool {
+        *self.term_ended.borrow()
     }
 
     /// Resolves when this node is no longer a member of the term.
     pub(crate) async fn ended(&self) {
         // This cannot fail, because `self` owns the sender.
-        let _ = self.over.subscribe().wait_for(|over| *over).await;
+        let _ = self.term_ended.subscribe().wait_for(|over| *over).await;
     }
 
     fn now(&self) -> u64 {
@@ -212,9 +213,9 @@ impl Term {
     }
 
     /// Extends this node's lease to `lease` after the time `since`.
-    fn extend(&self, since: u64, lease: Duration) {
+    fn extend_lease(&self, since: u64, lease: Duration) {
         let lease = u64::try_from(lease.as_micros()).unwrap_or(u64::MAX);
-        self.until.fetch_max(since.saturating_add(lease), Ordering::Relaxed);
+        self.lease_expiry.fetch_max(since.saturating_add(lease), Ordering::Relaxed);
     }
 
     /// Checks that this node's lease is still valid. Call it after a read: if the lease has expired, the result may be
@@ -223,121 +224,121 @@ impl Term {
     /// # Errors
     /// `CoordinatorChanged` if the lease has expired or the term has ended.
     pub(crate) fn check(&self) -> Result<()> {
-        if self.is_over() {
-            return Err(over());
+        if self.has_ended() {
+            return Err(term_ended());
         }
         let now = self.now();
-        if now < self.until.load(Ordering::Relaxed) {
+        if now < self.lease_expiry.load(Ordering::Relaxed) {
             return Ok(());
         }
-        if self.leads() {
-            self.extend(now, self.links.tenure());
+        if self.is_coordinator() {
+            self.extend_lease(now, self.links.remaining_tenure());
         }
-        if now < self.until.load(Ordering::Relaxed) { Ok(()) } else { Err(over()) }
+        if now < self.lease_expiry.load(Ordering::Relaxed) { Ok(()) } else { Err(term_ended()) }
     }
 
     /// Returns the mode in which this node holds a cluster-wide lock, whether in use or only cached.
-    pub(crate) fn has(&self, resource: Resource) -> Option<Mode> {
-        self.locks.has(resource)
+    pub(crate) fn held_mode(&self, resource: Resource) -> Option<Mode> {
+        self.locks.held_mode(resource)
     }
 
     /// Returns the expiry of this node's lease, or `None` if it is the coordinator.
-    pub(crate) fn has_followed_until(&self) -> Option<Instant> {
-        (!self.leads()).then(|| self.began + Duration::from_micros(self.until.load(Ordering::Relaxed)))
+    pub(crate) fn follower_lease_expiry(&self) -> Option<Instant> {
+        (!self.is_coordinator()).then(|| self.began + Duration::from_micros(self.lease_expiry.load(Ordering::Relaxed)))
     }
 
     /// Returns the other current members of the term.
-    pub(crate) fn others(&self) -> Vec<Incarnation> {
-        self.view.lock().iter().copied().filter(|who| *who != self.me).collect()
+    pub(crate) fn other_members(&self) -> Vec<Incarnation> {
+        self.view.lock().iter().copied().filter(|member| *member != self.me).collect()
     }
 
     /// Returns true if a node has left since `moment`, so that its commits can no longer be checked.
     pub(crate) fn has_lost_since(&self, moment: Instant) -> bool {
-        self.clearance.lock().all_at.is_some_and(|last| last >= moment)
+        self.unapplied.lock().last_failure_at.is_some_and(|last| last >= moment)
     }
 
-    pub(crate) fn includes(&self, who: Incarnation) -> bool {
-        self.view.lock().contains(&who)
+    pub(crate) fn includes(&self, member: Incarnation) -> bool {
+        self.view.lock().contains(&member)
     }
 
     /// Sends a request to a node and returns its response.
     ///
     /// # Errors
     /// The remote error, or a transport error.
-    pub(crate) async fn ask<T: DeserializeOwned>(&self, node: NodeId, question: &Question) -> Result<T> {
-        self.ask_within(node, question, SOON).await
+    pub(crate) async fn call<T: DeserializeOwned>(&self, node: NodeId, request: &NodeRequest) -> Result<T> {
+        self.call_with_timeout(node, request, RPC_TIMEOUT).await
     }
 
     /// Like [`Term::call`], with the given timeout.
-    pub(crate) async fn ask_within<T: DeserializeOwned>(
+    pub(crate) async fn call_with_timeout<T: DeserializeOwned>(
         &self,
         node: NodeId,
-        question: &Question,
-        within: Duration,
+        request: &NodeRequest,
+        timeout: Duration,
     ) -> Result<T> {
         let epoch = self.links.epoch();
-        let answer = self.links.ask(node, wire::question(epoch, question)?, within).await?;
-        wire::decode(epoch, &answer)
+        let response = self.links.call(node, wire::encode_request(epoch, request)?, timeout).await?;
+        wire::decode(epoch, &response)
     }
 
     /// Sends a request to the coordinator and returns its response.
     ///
     /// # Errors
     /// As for [`Term::call`], or `CoordinatorChanged` if the coordinator has failed and the term has ended.
-    pub(crate) async fn ask_lead<T: DeserializeOwned>(&self, question: &Question) -> Result<T> {
-        match self.ask_within(self.links.lead(), question, Duration::from_secs(30)).await {
+    pub(crate) async fn call_coordinator<T: DeserializeOwned>(&self, request: &NodeRequest) -> Result<T> {
+        match self.call_with_timeout(self.links.coordinator_node(), request, Duration::from_secs(30)).await {
             Err(error) if matches!(error.kind(), ErrorKind::SiteUnavailable | ErrorKind::CannotConnectNow) => {
                 // The error may be about a site rather than the coordinator, so wait to see whether the term ends.
-                let ended = tokio::time::timeout(LEASE, self.ended()).await;
-                Err(if ended.is_ok() { over() } else { error })
+                let ended = tokio::time::timeout(LEASE_TIMEOUT, self.ended()).await;
+                Err(if ended.is_ok() { term_ended() } else { error })
             }
-            answer => answer,
+            response => response,
         }
     }
 
     /// Sends a request to all other members, and waits until each has acknowledged it or left the term.
-    pub(crate) async fn tell_all(&self, question: &Question) {
-        let tell = async |who: Incarnation| {
-            while self.includes(who) && !self.is_over() {
-                match self.ask::<()>(who.node, question).await {
+    pub(crate) async fn broadcast(&self, request: &NodeRequest) {
+        let notify = async |member: Incarnation| {
+            while self.includes(member) && !self.has_ended() {
+                match self.call::<()>(member.node, request).await {
                     Ok(()) => return,
                     Err(error) => {
-                        tracing::debug!(node = %who.node, %error, "a node has not acknowledged a broadcast yet")
+                        tracing::debug!(node = %member.node, %error, "a node has not acknowledged a broadcast yet")
                     }
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         };
-        join_all(self.others().into_iter().map(tell)).await;
+        join_all(self.other_members().into_iter().map(notify)).await;
     }
 
     /// Makes reads at the given participants, or at all if `None`, consult every node first.
-    pub(crate) fn doubt(&self, participants: Option<&[ParticipantId]>) {
-        let mut clearance = self.clearance.lock();
-        clearance.doubts += 1;
-        let doubt = clearance.doubts;
+    pub(crate) fn mark_unapplied(&self, participants: Option<&[ParticipantId]>) {
+        let mut tracker = self.unapplied.lock();
+        tracker.version += 1;
+        let version = tracker.version;
         match participants {
-            None => (clearance.all, clearance.all_at) = (doubt, Some(Instant::now())),
-            Some(some) => clearance.some.extend(some.iter().map(|p| (*p, doubt))),
+            None => (tracker.last_failure, tracker.last_failure_at) = (version, Some(Instant::now())),
+            Some(some) => tracker.by_participant.extend(some.iter().map(|p| (*p, version))),
         }
     }
 
     /// Returns the version of the last event that may have left other nodes' acknowledged commits unapplied at
     /// `participant`, or 0 if none is outstanding. Pass it to [`Term::mark_applied`].
-    pub(crate) fn last_doubt(&self, participant: ParticipantId) -> u64 {
-        self.clearance.lock().doubt(participant).unwrap_or(0)
+    pub(crate) fn unapplied_version(&self, participant: ParticipantId) -> u64 {
+        self.unapplied.lock().outstanding_version(participant).unwrap_or(0)
     }
 
     /// Records that all nodes have confirmed that `participant` has no unapplied commits, as of `version`.
-    pub(crate) fn cleared(&self, participant: ParticipantId, doubt: u64) {
-        let mut clearance = self.clearance.lock();
-        let cleared = clearance.cleared.entry(participant).or_default();
-        *cleared = doubt.max(*cleared);
+    pub(crate) fn mark_applied(&self, participant: ParticipantId, version: u64) {
+        let mut tracker = self.unapplied.lock();
+        let cleared = tracker.confirmed.entry(participant).or_default();
+        *cleared = version.max(*cleared);
     }
 
     /// Notifies all other members of purged replicas.
-    pub(crate) async fn tell_purged(&self, done: &[Purge]) {
-        self.tell_all(&Question::Purged(done.to_vec())).await;
+    pub(crate) async fn broadcast_purged(&self, done: &[Purge]) {
+        self.broadcast(&NodeRequest::Purged(done.to_vec())).await;
     }
 }
 
@@ -348,7 +349,7 @@ impl fmt::Debug for Term {
 }
 
 /// Returns the error for a node that is no longer a member of its term, and may neither read nor write.
-pub(crate) fn over() -> Error {
+pub(crate) fn term_ended() -> Error {
     Error::new(ErrorKind::CoordinatorChanged, "this node has lost contact with the cluster coordinator")
         .hint("Retry the transaction.")
 }

@@ -15,7 +15,7 @@ use atoll_model::{Error, ErrorKind, FragmentId, NodeId, ParticipantId, RelationI
 use atoll_ports::advisory::AdvisoryLock;
 use atoll_ports::repair::Repair;
 use atoll_protocol::Incarnation;
-use atoll_protocol::locks::{Mode, Told};
+use atoll_protocol::locks::{LockNotification, Mode};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ use std::time::Duration;
 
 /// The newest version of this format.
 const VERSION: u8 = 7;
-const FIRST: u8 = 1;
+const FIRST_VERSION: u8 = 1;
 
 /// The object of a cluster-wide lock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -38,7 +38,7 @@ pub(crate) enum Resource {
 
 /// The first message of a stream.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Opening {
+pub(crate) enum StreamRequest {
     /// Requests admission to the term, with the node's writer ID for the replicated metadata. The node then sends
     /// [`MemberMessage`]s and receives [`LeaderMessage`]s.
     Enter { writer: u64 },
@@ -49,35 +49,35 @@ pub(crate) enum Opening {
 
 /// A message from a member to the coordinator.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Said {
+pub(crate) enum MemberMessage {
     /// Requests a lock.
-    Wants(Resource, Mode),
+    RequestLock(Resource, Mode),
     /// Releases or downgrades a lock, with the mode that remains and the attached value.
-    Keeps(Resource, Option<Mode>, u64),
+    ReleaseLock(Resource, Option<Mode>, u64),
     /// A heartbeat. Its timestamp is echoed in [`LeaderMessage::Lease`].
-    Alive(u64),
+    Heartbeat(u64),
     /// Acknowledges this version of the view.
-    Knows(u64),
+    AckView(u64),
     /// The member has finished all its work and is leaving.
-    Leaves,
+    Leave,
 }
 
 /// A message from the coordinator to a member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Heard {
+pub(crate) enum LeaderMessage {
     /// The member is admitted with this incarnation.
     Admitted(Incarnation),
     /// The version and the members of the view.
     View(u64, Vec<Incarnation>),
     /// A lock grant or recall.
-    Lock(Told<Resource>),
+    Lock(LockNotification<Resource>),
     /// Grants a lease of this duration, starting at the timestamp of a [`MemberMessage::Heartbeat`].
     Lease(u64, Duration),
 }
 
 /// An instruction from a node to a read across participants.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Turn {
+pub(crate) enum ReadInstruction {
     /// Take the snapshots.
     Open,
     /// Use the snapshots. No commit of this node was partially applied in the meantime.
@@ -88,7 +88,7 @@ pub(crate) enum Turn {
 
 /// A request to another node. Each variant documents its response.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Question {
+pub(crate) enum NodeRequest {
     /// Announces a committed catalog and the replicas that it dropped. Response: `()`, once the catalog is current.
     Catalog { stored: Vec<u8>, dropped: Vec<Purge> },
     /// Announces that these replicas were purged. Response: `()`.
@@ -97,43 +97,43 @@ pub(crate) enum Question {
     Overdue(Vec<ParticipantId>),
     /// Checks that none of the node's commits spanning `new` and one of `others` was partially applied within
     /// `max_age`. Response: `bool`.
-    Fits { others: Vec<ParticipantId>, new: ParticipantId, of_late: Duration },
+    CheckConsistency { others: Vec<ParticipantId>, new: ParticipantId, max_age: Duration },
     /// Requests the oldest catalog version that a transaction still uses. Response: `CatalogVersion`.
-    InUse,
+    OldestCatalog,
     /// Reports that a site is down, so that its replicas are marked stale. Response: `()`.
-    SetAside(SiteId),
+    MarkStale(SiteId),
     /// Requests the error that stopped a replica's backfill. Response: `Option<Error>`.
-    HeldUp(FragmentId, SiteId),
+    BackfillError(FragmentId, SiteId),
     /// Lists the moves. Response: `Vec<MoveInfo>`.
     Moves,
-    /// Runs a [`RebalanceOrder`](atoll_ports::cluster::RebalanceOrder). Response: `()`.
+    /// Runs a [`RebalanceRequest`](atoll_ports::cluster::RebalanceRequest). Response: `()`.
     Rebalance { leaving: Option<NodeId>, remove: bool, wait: bool },
     /// Lists the node's open transactions. Response: `Vec<TransactionInfo>`.
     Transactions,
     /// Lists the node's recently finished transactions. Response: `Vec<EndedTransaction>`.
-    Ended,
+    EndedTransactions,
     /// Lists the lock waits of the node's transactions. Response: `Vec<TxnWaits>`.
     Waits,
     /// Manually resolves a transaction. Response: `u64`, the number of branches resolved.
     Resolve(String, bool),
     /// Allocates this many values of a sequence. Response: `i64`, the first value.
-    Next(RelationId, u32),
+    NextValues(RelationId, u32),
     /// Sets a sequence's position. Response: `()`.
-    Set(RelationId, i64, bool),
+    SetSequence(RelationId, i64, bool),
     /// Requests a sequence's position. Response: `(i64, bool)`.
-    Position(RelationId),
+    SequencePosition(RelationId),
     /// Checks that none of the node's commits spanning two of `participants` was partially applied within `max_age`.
     /// Response: `bool`.
-    FitTogether { participants: Vec<ParticipantId>, of_late: Duration },
+    CheckMutualConsistency { participants: Vec<ParticipantId>, max_age: Duration },
     /// Lists the cluster-wide locks that the node's transactions hold and wait for. Response: `Vec<TxnClusterLocks>`.
-    Shares,
+    ClusterLocks,
     /// Lists the commit timestamps of the transactions in [`NodeRequest::EndedTransactions`], by name. Response:
     /// `Vec<(String, Timestamp)>`.
-    Stamps,
+    CommitTimestamps,
     /// Tries to acquire an advisory lock for a session of this incarnation. Response: `bool`.
-    TakeAdvisory(Incarnation, AdvisoryLock),
+    AcquireAdvisory(Incarnation, AdvisoryLock),
     /// Releases advisory locks of this incarnation. Response: `()`.
-    GiveAdvisory(Incarnation, Vec<AdvisoryLock>),
+    ReleaseAdvisory(Incarnation, Vec<AdvisoryLock>),
     /// Lists the replica groups that the node drives. Response: `Vec<GroupInfo>`.
     Groups,
     /// Elects a group's leader, optionally with a policy. Response: `GroupElection`.
@@ -147,29 +147,29 @@ pub(crate) enum Question {
     Repair(Repair),
 }
 
-impl Question {
+impl NodeRequest {
     /// Returns the format version that introduced this request.
     fn since(&self) -> u8 {
         match self {
-            Question::FitTogether { .. } | Question::Shares => 2,
-            Question::Stamps => 3,
-            Question::TakeAdvisory(..) | Question::GiveAdvisory(..) => 4,
-            Question::Groups | Question::Elect(..) => 5,
-            Question::Loads(_) | Question::ResetLoads => 6,
-            Question::Repair(_) => 7,
-            _ => FIRST,
+            NodeRequest::CheckMutualConsistency { .. } | NodeRequest::ClusterLocks => 2,
+            NodeRequest::CommitTimestamps => 3,
+            NodeRequest::AcquireAdvisory(..) | NodeRequest::ReleaseAdvisory(..) => 4,
+            NodeRequest::Groups | NodeRequest::Elect(..) => 5,
+            NodeRequest::Loads(_) | NodeRequest::ResetLoads => 6,
+            NodeRequest::Repair(_) => 7,
+            _ => FIRST_VERSION,
         }
     }
 }
 
 /// Encodes a request for a term.
-pub(crate) fn question(epoch: u64, question: &Question) -> Result<Bytes> {
-    write(question.since(), epoch, question)
+pub(crate) fn encode_request(epoch: u64, request: &NodeRequest) -> Result<Bytes> {
+    write(request.since(), epoch, request)
 }
 
 /// Encodes any other message for a term.
 pub(crate) fn encode(epoch: u64, message: &impl Serialize) -> Result<Bytes> {
-    write(FIRST, epoch, message)
+    write(FIRST_VERSION, epoch, message)
 }
 
 fn write(version: u8, epoch: u64, message: &impl Serialize) -> Result<Bytes> {
@@ -186,10 +186,10 @@ fn write(version: u8, epoch: u64, message: &impl Serialize) -> Result<Bytes> {
 pub(crate) fn decode<T: DeserializeOwned>(epoch: u64, message: &[u8]) -> Result<T> {
     let malformed = |error| Error::new(ErrorKind::ProtocolViolation, format!("malformed message: {error}"));
     match message.split_first() {
-        Some((FIRST..=VERSION, rest)) => {
-            let (theirs, rest) = postcard::take_from_bytes::<u64>(rest).map_err(malformed)?;
-            if theirs != epoch {
-                return Err(super::over());
+        Some((FIRST_VERSION..=VERSION, rest)) => {
+            let (message_epoch, rest) = postcard::take_from_bytes::<u64>(rest).map_err(malformed)?;
+            if message_epoch != epoch {
+                return Err(super::term_ended());
             }
             postcard::from_bytes(rest).map_err(malformed)
         }
@@ -206,68 +206,71 @@ mod tests {
     use atoll_ports::advisory::AdvisoryKey;
 
     #[test]
-    fn what_is_said_in_another_term_is_not_heard() -> Result<()> {
-        let message = encode(3, &Question::InUse)?;
-        assert!(matches!(decode(3, &message)?, Question::InUse));
-        let refusal = |message: &[u8]| decode::<Question>(4, message).map(drop).map_err(|error| error.kind());
-        assert_eq!(refusal(&message), Err(ErrorKind::CoordinatorChanged));
-        assert_eq!(refusal(&[VERSION]), Err(ErrorKind::ProtocolViolation));
-        assert_eq!(refusal(&[VERSION + 1, 0]), Err(ErrorKind::NotSupported));
+    fn rejects_message_from_another_term() -> Result<()> {
+        let message = encode(3, &NodeRequest::OldestCatalog)?;
+        assert!(matches!(decode(3, &message)?, NodeRequest::OldestCatalog));
+        let error_kind = |message: &[u8]| decode::<NodeRequest>(4, message).map(drop).map_err(|error| error.kind());
+        assert_eq!(error_kind(&message), Err(ErrorKind::CoordinatorChanged));
+        assert_eq!(error_kind(&[VERSION]), Err(ErrorKind::ProtocolViolation));
+        assert_eq!(error_kind(&[VERSION + 1, 0]), Err(ErrorKind::NotSupported));
         Ok(())
     }
 
     /// Checks a sample of each message against its released encoding. Add lines but never change them, because nodes
     /// that are not upgraded yet must decode them.
     #[test]
-    fn what_was_once_said_is_said_in_the_same_way() -> Result<()> {
-        let (site, table, who) = (SiteId(3), RelationId(300), Incarnation { node: NodeId(2), run: 5 });
+    fn message_encoding_is_stable() -> Result<()> {
+        let (site, table, incarnation) = (SiteId(3), RelationId(300), Incarnation { node: NodeId(2), run: 5 });
         let participants = || vec![ParticipantId(1), ParticipantId(200)];
-        let (text, of_late) = ("atoll_1".to_owned(), Duration::from_millis(7));
+        let (text, max_age) = ("atoll_1".to_owned(), Duration::from_millis(7));
         let advisory = AdvisoryLock { key: AdvisoryKey::Two(-1, 300), shared: true, session: 4, number: 5 };
-        let said = [
-            question(9, &Question::Catalog { stored: vec![1, 2], dropped: vec![(site, FragmentId(4))] }),
-            question(9, &Question::Purged(vec![(site, FragmentId(4))])),
-            question(9, &Question::Overdue(participants())),
-            question(9, &Question::Fits { others: participants(), new: ParticipantId(3), of_late }),
-            question(9, &Question::InUse),
-            question(9, &Question::SetAside(site)),
-            question(9, &Question::HeldUp(FragmentId(4), site)),
-            question(9, &Question::Moves),
-            question(9, &Question::Rebalance { leaving: Some(NodeId(2)), remove: true, wait: false }),
-            question(9, &Question::Transactions),
-            question(9, &Question::Ended),
-            question(9, &Question::Waits),
-            question(9, &Question::Resolve(text, true)),
-            question(9, &Question::Next(table, 10)),
-            question(9, &Question::Set(table, -1, true)),
-            question(9, &Question::Position(table)),
-            question(9, &Question::FitTogether { participants: participants(), of_late }),
-            question(9, &Question::Shares),
-            question(9, &Question::Stamps),
-            question(9, &Question::TakeAdvisory(who, advisory)),
-            question(9, &Question::GiveAdvisory(who, vec![advisory])),
-            question(9, &Question::Groups),
-            question(9, &Question::Elect("g".to_owned(), None)),
-            encode(9, &Opening::Enter { writer: 6 }),
-            encode(9, &Opening::Read(participants())),
-            encode(9, &Said::Wants(Resource::Table(table), Mode::Exclusive)),
-            encode(9, &Said::Keeps(Resource::Serving, Some(Mode::Shared), 8)),
-            encode(9, &Said::Alive(8)),
-            encode(9, &Said::Knows(8)),
-            encode(9, &Said::Leaves),
-            encode(9, &Heard::Admitted(who)),
-            encode(9, &Heard::View(8, vec![who])),
-            encode(9, &Heard::Lock(Told::Granted(Resource::Catalog, Mode::Exclusive, 8))),
-            encode(9, &Heard::Lock(Told::Recalled(Resource::Catalog, None))),
-            encode(9, &Heard::Lease(8, of_late)),
-            encode(9, &Turn::Open),
-            encode(9, &Turn::Use),
-            question(9, &Question::Loads(Some(vec![table]))),
-            question(9, &Question::ResetLoads),
+        let messages = [
+            encode_request(9, &NodeRequest::Catalog { stored: vec![1, 2], dropped: vec![(site, FragmentId(4))] }),
+            encode_request(9, &NodeRequest::Purged(vec![(site, FragmentId(4))])),
+            encode_request(9, &NodeRequest::Overdue(participants())),
+            encode_request(
+                9,
+                &NodeRequest::CheckConsistency { others: participants(), new: ParticipantId(3), max_age },
+            ),
+            encode_request(9, &NodeRequest::OldestCatalog),
+            encode_request(9, &NodeRequest::MarkStale(site)),
+            encode_request(9, &NodeRequest::BackfillError(FragmentId(4), site)),
+            encode_request(9, &NodeRequest::Moves),
+            encode_request(9, &NodeRequest::Rebalance { leaving: Some(NodeId(2)), remove: true, wait: false }),
+            encode_request(9, &NodeRequest::Transactions),
+            encode_request(9, &NodeRequest::EndedTransactions),
+            encode_request(9, &NodeRequest::Waits),
+            encode_request(9, &NodeRequest::Resolve(text, true)),
+            encode_request(9, &NodeRequest::NextValues(table, 10)),
+            encode_request(9, &NodeRequest::SetSequence(table, -1, true)),
+            encode_request(9, &NodeRequest::SequencePosition(table)),
+            encode_request(9, &NodeRequest::CheckMutualConsistency { participants: participants(), max_age }),
+            encode_request(9, &NodeRequest::ClusterLocks),
+            encode_request(9, &NodeRequest::CommitTimestamps),
+            encode_request(9, &NodeRequest::AcquireAdvisory(incarnation, advisory)),
+            encode_request(9, &NodeRequest::ReleaseAdvisory(incarnation, vec![advisory])),
+            encode_request(9, &NodeRequest::Groups),
+            encode_request(9, &NodeRequest::Elect("g".to_owned(), None)),
+            encode(9, &StreamRequest::Enter { writer: 6 }),
+            encode(9, &StreamRequest::Read(participants())),
+            encode(9, &MemberMessage::RequestLock(Resource::Table(table), Mode::Exclusive)),
+            encode(9, &MemberMessage::ReleaseLock(Resource::Serving, Some(Mode::Shared), 8)),
+            encode(9, &MemberMessage::Heartbeat(8)),
+            encode(9, &MemberMessage::AckView(8)),
+            encode(9, &MemberMessage::Leave),
+            encode(9, &LeaderMessage::Admitted(incarnation)),
+            encode(9, &LeaderMessage::View(8, vec![incarnation])),
+            encode(9, &LeaderMessage::Lock(LockNotification::Granted(Resource::Catalog, Mode::Exclusive, 8))),
+            encode(9, &LeaderMessage::Lock(LockNotification::Recalled(Resource::Catalog, None))),
+            encode(9, &LeaderMessage::Lease(8, max_age)),
+            encode(9, &ReadInstruction::Open),
+            encode(9, &ReadInstruction::Use),
+            encode_request(9, &NodeRequest::Loads(Some(vec![table]))),
+            encode_request(9, &NodeRequest::ResetLoads),
         ];
         let hex = |message: Bytes| message.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-        let said = said.into_iter().map(|message| message.map(hex)).collect::<Result<Vec<_>>>()?;
-        assert_eq!(said.join("\n"), include_str!("wire.hex").trim_end());
+        let messages = messages.into_iter().map(|message| message.map(hex)).collect::<Result<Vec<_>>>()?;
+        assert_eq!(messages.join("\n"), include_str!("wire.hex").trim_end());
         Ok(())
     }
 }

@@ -5,7 +5,7 @@
 use super::catalog::CatalogView;
 use super::locks::LockSet;
 use super::snapshots::SnapshotState;
-use crate::admission::Admitted;
+use crate::admission::AdmissionPermit;
 use crate::context::NodeContext;
 use atoll_model::{Error, ErrorKind, RelationId, Result, SiteEngine, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId, ReadConsistency, Site};
@@ -22,7 +22,7 @@ pub(super) type BranchList = Vec<(ParticipantId, Arc<dyn Branch>)>;
 pub(super) struct BranchSet {
     state: Mutex<State>,
     /// The admission permit, once the transaction uses an external database.
-    admitted: tokio::sync::Mutex<Option<Admitted>>,
+    admitted: tokio::sync::Mutex<Option<AdmissionPermit>>,
     /// True if the transaction consists of one read-only statement.
     reads_once: AtomicBool,
     /// True if the transaction reads at group leaders, whatever its options say.
@@ -119,18 +119,18 @@ impl Branches<'_> {
             return Ok(branch);
         }
         let coordinator = &self.node.coordinator;
-        if !coordinator.is_alone() {
+        if !coordinator.has_single_participant() {
             // Record the start time first, so that a node failure in the meantime is detected.
-            self.snapshot_state.view.lock().begin(|| coordinator.moment());
-            self.noting_loss(site, coordinator.clear(participant).await)?;
+            self.snapshot_state.view.lock().begin(|| coordinator.ledger_time());
+            self.detect_site_failure(site, coordinator.wait_for_acknowledged_commits(participant).await)?;
         }
-        self.branch_as_it_is(site).await
+        self.branch_without_waiting(site).await
     }
 
     /// Returns the branch for a site without waiting for unapplied commits.
-    pub(super) async fn branch_as_it_is(&self, site: SiteId) -> Result<Arc<dyn Branch>> {
+    pub(super) async fn branch_without_waiting(&self, site: SiteId) -> Result<Arc<dyn Branch>> {
         let opened = self.open_branch_at(site).await;
-        self.noting_loss(site, opened)
+        self.detect_site_failure(site, opened)
     }
 
     async fn open_branch_at(&self, site: SiteId) -> Result<Arc<dyn Branch>> {
@@ -140,14 +140,14 @@ impl Branches<'_> {
             return Ok(branch);
         }
         if let Some(capacity) = open.site.capacity()
-            && !self.reads_there_alone()
+            && !self.is_single_site_read()
         {
-            self.admit(capacity.patience, false).await?;
+            self.admit(capacity.wait_timeout, false).await?;
         }
         let branch = open.site.begin(self.options_at(&*open.site)).await?;
         let mut state = self.branch_set.state.lock();
         if state.finished {
-            return Err(ended());
+            return Err(transaction_ended_error());
         }
         // Another task may have opened a branch first. In that case this one is dropped, which rolls it back.
         if let Some((_, first)) = state.branches.iter().find(|(p, _)| *p == participant) {
@@ -165,11 +165,11 @@ impl Branches<'_> {
 
     /// Acquires an admission permit unless the transaction already has one. `may_block_others` forces the short wait
     /// even if it holds no locks or branches.
-    pub(super) async fn admit(&self, patience: Duration, hurries: bool) -> Result<()> {
+    pub(super) async fn admit(&self, timeout: Duration, may_block_others: bool) -> Result<()> {
         let mut admitted = self.branch_set.admitted.lock().await;
         if admitted.is_none() {
-            let hurries = hurries || !self.lock_set.is_empty() || !self.branch_set.is_empty();
-            *admitted = Some(self.node.admission.enter(patience, hurries).await?);
+            let may_block_others = may_block_others || !self.lock_set.is_empty() || !self.branch_set.is_empty();
+            *admitted = Some(self.node.admission.acquire(timeout, may_block_others).await?);
         }
         Ok(())
     }
@@ -183,39 +183,39 @@ impl Branches<'_> {
         let fragments = definitions.tables.get(&table).into_iter().flat_map(|table| &table.fragments);
         let capacity = |site: &SiteId| self.node.sites.get(*site).ok()?.site.capacity();
         match fragments.flat_map(|fragment| &fragment.replicas).find_map(capacity) {
-            Some(capacity) => self.admit(capacity.patience, false).await,
+            Some(capacity) => self.admit(capacity.wait_timeout, false).await,
             None => Ok(()),
         }
     }
 
     /// Returns true if the transaction is a single statement that reads from one participant and waits for nothing
     /// else.
-    fn reads_there_alone(&self) -> bool {
-        let nothing_before = || self.branch_set.is_empty() && self.snapshot_state.view.lock().is_of_one();
+    fn is_single_site_read(&self) -> bool {
+        let nothing_before = || self.branch_set.is_empty() && self.snapshot_state.view.lock().has_single_participant();
         self.branch_set.reads_once.load(Ordering::Relaxed)
-            && self.node.coordinator.guards_reads(self.options)
+            && self.node.coordinator.needs_consistent_reads(self.options)
             && nothing_before()
     }
 
     pub(super) fn open_branch(&self, participant: ParticipantId) -> Result<Option<Arc<dyn Branch>>> {
         let state = self.branch_set.state.lock();
         if state.finished {
-            return Err(ended());
+            return Err(transaction_ended_error());
         }
         Ok(state.branches.iter().find(|(p, _)| *p == participant).map(|(_, b)| b.clone()))
     }
 
     /// Waits until all commits that were acknowledged to clients are visible at `participant`.
-    pub(super) async fn clear(&self, participant: ParticipantId) -> Result<()> {
-        let cleared = self.node.coordinator.clear(participant).await;
+    pub(super) async fn wait_for_acknowledged_commits(&self, participant: ParticipantId) -> Result<()> {
+        let cleared = self.node.coordinator.wait_for_acknowledged_commits(participant).await;
         match self.site_of(participant) {
-            Ok(site) => self.noting_loss(site, cleared),
+            Ok(site) => self.detect_site_failure(site, cleared),
             Err(_) => cleared,
         }
     }
 
     /// Discards a branch that has only taken a snapshot.
-    pub(super) fn give_up_branch(&self, participant: ParticipantId) {
+    pub(super) fn discard_branch(&self, participant: ParticipantId) {
         let mut state = self.branch_set.state.lock();
         let State { branches, savepoints, .. } = &mut *state;
         branches.retain(|(p, _)| *p != participant);
@@ -263,21 +263,21 @@ impl Branches<'_> {
             let is_group =
                 self.node.sites.of_participant(participant).is_some_and(|site| site.engine() == SiteEngine::Quorum);
             if is_group && !branch.has_locks() {
-                self.give_up_branch(participant);
+                self.discard_branch(participant);
             }
         }
     }
 
     /// Passes on a result from a site. If the site is down and its replicas can be marked stale, starts that and
     /// returns a retryable error.
-    pub(super) fn noting_loss<T>(&self, site: SiteId, outcome: Result<T>) -> Result<T> {
+    pub(super) fn detect_site_failure<T>(&self, site: SiteId, outcome: Result<T>) -> Result<T> {
         let Err(error) = outcome else { return outcome };
         let definitions = self.catalog.definitions();
         if error.kind() == ErrorKind::SerializationFailure && definitions.is_group(site) {
             // The group may have lost its leader, in which case a retry on the next one can succeed.
             self.branch_set.state.lock().lost = Some(site);
         }
-        if error.kind() != ErrorKind::SiteUnavailable || !definitions.can_set_behind(site, false) {
+        if error.kind() != ErrorKind::SiteUnavailable || !definitions.can_mark_site_stale(site, false) {
             return Err(error);
         }
         self.branch_set.state.lock().lost = Some(site);
@@ -292,6 +292,6 @@ impl Branches<'_> {
     }
 }
 
-pub(super) fn ended() -> Error {
+pub(super) fn transaction_ended_error() -> Error {
     Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended")
 }

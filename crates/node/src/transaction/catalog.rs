@@ -3,9 +3,9 @@
 //! Invariant: a transaction reads a replica only if that replica was serving when the snapshot was taken.
 
 use super::locks::LockSet;
-use super::pending_catalog::Ddl;
+use super::pending_catalog::CatalogOverlay;
 use crate::context::NodeContext;
-use crate::definitions::{Children, Definitions};
+use crate::indexed_catalog::{Definitions, Dependents};
 use crate::route::{self, Route};
 use atoll_model::{Error, ErrorKind, Result, SiteId, Table};
 use parking_lot::Mutex;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub(super) struct CatalogState {
     pub(super) definitions: Arc<Definitions>,
     /// Uncommitted catalog changes. Set from the moment the transaction holds the catalog lock.
-    pub(super) ddl: Option<Ddl>,
+    pub(super) ddl: Option<CatalogOverlay>,
 }
 
 impl CatalogState {
@@ -27,7 +27,7 @@ impl CatalogState {
             undone.forget_created_since(savepoint.ddl.as_ref(), node);
             self.definitions = savepoint.definitions.clone();
         }
-        self.ddl = savepoint.ddl.clone().or_else(|| undone.map(|undone| undone.emptied(&self.definitions)));
+        self.ddl = savepoint.ddl.clone().or_else(|| undone.map(|undone| undone.without_changes(&self.definitions)));
     }
 }
 
@@ -60,7 +60,7 @@ impl CatalogView<'_> {
             Some(ddl) => is_in(&ddl.current),
             None => is_in(&self.node.catalog.current.load()),
         };
-        if current { Ok(()) } else { Err(changed(table)) }
+        if current { Ok(()) } else { Err(definition_changed_error(table)) }
     }
 
     /// Checks that the child tables have not changed since the statement began. Only the parent rows were locked, so a
@@ -72,39 +72,39 @@ impl CatalogView<'_> {
         let newest = self.node.catalog.current.load();
         let (then, now) = (definitions.children(table), newest.children(table));
         if then != now {
-            return Err(changed(table));
+            return Err(definition_changed_error(table));
         }
-        let tables = then.into_iter().flat_map(Children::tables);
+        let tables = then.into_iter().flat_map(Dependents::tables);
         tables.filter_map(|id| definitions.tables.get(&id)).try_for_each(|child| self.check_current(child))
     }
 
     /// Checks, after a snapshot is taken, that the replica was serving the fragment at that time.
     pub(super) fn check_serves(&self, table: &Arc<Table>, at: usize, site: SiteId) -> Result<()> {
         self.node.role.check_term()?;
-        self.check_whole(table, at, site)?;
-        if self.is_in_force(table) {
+        self.check_replica_complete(table, at, site)?;
+        if self.is_newest_definition(table) {
             return Ok(());
         }
-        self.check_copy(table, at, |now| !now.is_lost && now.reads.contains(&site))
+        self.check_route(table, at, |now| !now.is_lost && now.reads.contains(&site))
     }
 
     /// Checks, after a snapshot is taken, that the replica is complete. A remote replica is checked at commit.
-    fn check_whole(&self, table: &Table, at: usize, site: SiteId) -> Result<()> {
+    fn check_replica_complete(&self, table: &Table, at: usize, site: SiteId) -> Result<()> {
         let Some(fragment) = table.leaderless().and(table.fragments.get(at)) else { return Ok(()) };
         self.node.replicator()?.check_not_void((fragment.id, site))
     }
 
     /// Checks that a fragment's rows are still locked on the same replicas. The caller must hold the table's lock.
     pub(super) fn check_locks(&self, table: &Arc<Table>, at: usize) -> Result<()> {
-        if self.is_in_force(table) {
+        if self.is_newest_definition(table) {
             return Ok(());
         }
         let locks = route::of_fragment(table, at)?.locks;
-        self.check_copy(table, at, |now| now.locks == locks)
+        self.check_route(table, at, |now| now.locks == locks)
     }
 
     /// Checks that no fragment's serving replicas have changed since the transaction began.
-    pub(super) fn check_unmoved(&self) -> Result<()> {
+    pub(super) fn check_replicas_unchanged(&self) -> Result<()> {
         if self.sees_newest_catalog() {
             return Ok(());
         }
@@ -112,7 +112,7 @@ impl CatalogView<'_> {
         for table in definitions.tables.values() {
             for at in 0..table.fragments.len() {
                 let reads = route::of_fragment(table, at)?.reads;
-                self.check_copy(table, at, |now| now.reads == reads)?;
+                self.check_route(table, at, |now| now.reads == reads)?;
             }
         }
         Ok(())
@@ -126,7 +126,7 @@ impl CatalogView<'_> {
 
     /// Returns true if `table` is the newest definition. A statement that rereads its rows may have been planned with
     /// an older one than the transaction now sees.
-    fn is_in_force(&self, table: &Arc<Table>) -> bool {
+    fn is_newest_definition(&self, table: &Arc<Table>) -> bool {
         self.node.catalog.current.load().tables.get(&table.id).is_some_and(|now| Arc::ptr_eq(now, table))
             // The holder of the catalog lock always has the newest catalog.
             || self.holds_catalog_lock()
@@ -134,11 +134,11 @@ impl CatalogView<'_> {
 
     /// Checks the fragment's current route with `is_valid`. A dropped or truncated fragment can still be read as it
     /// was, but not one that was split or merged.
-    fn check_copy(&self, table: &Arc<Table>, at: usize, good: impl Fn(Route<'_>) -> bool) -> Result<()> {
+    fn check_route(&self, table: &Arc<Table>, at: usize, is_valid: impl Fn(Route<'_>) -> bool) -> Result<()> {
         let newest = self.node.catalog.current.load();
         let Some(now) = newest.tables.get(&table.id) else { return Ok(()) };
         let id = table.fragments.get(at).map(|f| f.id);
-        let what = match id.and_then(|id| Route::of(now, now.fragment_position(id)?)).map(good) {
+        let what = match id.and_then(|id| Route::of(now, now.fragment_position(id)?)).map(is_valid) {
             Some(false) => format!("replicas of table \"{}\" have moved", table.name),
             None if now.splitting.generation != table.splitting.generation => {
                 format!("fragments of table \"{}\" have been split or merged", table.name)
@@ -154,7 +154,7 @@ impl CatalogView<'_> {
 }
 
 /// Returns the error for a table definition that changed during a statement (40001).
-fn changed(table: &Table) -> Error {
+fn definition_changed_error(table: &Table) -> Error {
     Error::new(
         ErrorKind::SerializationFailure,
         format!("the definition of table \"{}\" has changed since the statement began", table.name),

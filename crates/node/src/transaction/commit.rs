@@ -13,16 +13,16 @@
 use super::Txn;
 use super::branches::BranchList;
 use super::catalog::CatalogView;
-use super::pending_catalog::Ddl;
+use super::pending_catalog::CatalogOverlay;
 use super::usage::Usage;
 use crate::context::NodeContext;
-use crate::coordinator::{self, Ending, Part};
+use crate::coordinator::{self, CommitBranch, OutcomeHook};
 use crate::persist::Purge;
-use crate::serving::Serving;
+use crate::serving::ServingGuard;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, Timestamp};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId};
-use atoll_protocol::commit::Work;
+use atoll_protocol::commit::BranchAccess;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -38,32 +38,36 @@ pub(super) struct Committer<'a> {
 
 impl Committer<'_> {
     /// Commits the transaction's branches and releases its locks.
-    pub(super) async fn commit_branches(&self, mut branches: BranchList, ddl: Option<Ddl>) -> Result<Timestamp> {
-        let changes_catalog = ddl.as_ref().is_some_and(Ddl::has_changes);
+    pub(super) async fn commit_branches(
+        &self,
+        mut branches: BranchList,
+        ddl: Option<CatalogOverlay>,
+    ) -> Result<Timestamp> {
+        let changes_catalog = ddl.as_ref().is_some_and(CatalogOverlay::has_changes);
         let wrote = changes_catalog || branches.iter().any(|(_, branch)| branch.has_writes());
-        let still_takes_part = if wrote { self.node.role.check_term() } else { Ok(()) };
-        if let Err(error) = still_takes_part {
+        let lease_check = if wrote { self.node.role.check_term() } else { Ok(()) };
+        if let Err(error) = lease_check {
             self.owner.release(ddl);
             return Err(error);
         }
-        let _serving = match self.share_serving(wrote).await {
+        let _serving = match self.lock_serving_replicas(wrote).await {
             Ok(guard) => guard,
             Err(error) => {
                 self.owner.release(ddl);
                 return Err(error);
             }
         };
-        let counts = |branch: &Arc<dyn Branch>| wrote && branch.has_locks();
+        let decides = |branch: &Arc<dyn Branch>| wrote && branch.has_locks();
         let home = self.node.home.site.participant();
-        let mut deciding = branches.iter().filter(|(_, branch)| counts(branch)).map(|(p, _)| *p);
-        let alone = match (deciding.next(), deciding.next()) {
+        let mut deciding = branches.iter().filter(|(_, branch)| decides(branch)).map(|(p, _)| *p);
+        let is_one_phase = match (deciding.next(), deciding.next()) {
             (_, Some(_)) => false,
             (Some(only), None) => !changes_catalog || only == home,
             (None, None) => true,
         };
-        if alone && !changes_catalog {
-            let outcome = commit_alone(branches, counts).await;
-            self.usage.settled(&outcome);
+        if is_one_phase && !changes_catalog {
+            let outcome = commit_one_phase(branches, decides).await;
+            self.usage.handle_unknown_outcome(&outcome);
             self.owner.release(ddl.filter(|_| outcome.is_err()));
             return outcome;
         }
@@ -77,43 +81,43 @@ impl Committer<'_> {
         let Some(txn) = self.owner.this.upgrade() else {
             return Err(Error::internal("transaction was dropped during its commit"));
         };
-        let settle = Box::new(Settle { txn, ddl, dropped });
-        if alone {
+        let finalizer = Box::new(CommitFinalizer { txn, ddl, dropped });
+        if is_one_phase {
             // Use a separate task, so that a committed catalog is published even if the caller is cancelled.
             let committing = tokio::spawn(async move {
-                let counts = |branch: &Arc<dyn Branch>| branch.has_locks();
-                let outcome = commit_alone(branches, counts).await;
-                settle.txn.usage().settled(&outcome);
-                settle.end(outcome.is_ok()).await;
+                let decides = |branch: &Arc<dyn Branch>| branch.has_locks();
+                let outcome = commit_one_phase(branches, decides).await;
+                finalizer.txn.usage().handle_unknown_outcome(&outcome);
+                finalizer.on_outcome(outcome.is_ok()).await;
                 outcome
             });
             return committing.await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()));
         }
-        let parts = match self.parts(branches, counts) {
+        let parts = match self.commit_participants(branches, decides) {
             Ok(parts) => parts,
             Err(error) => {
-                settle.end(false).await;
+                finalizer.on_outcome(false).await;
                 return Err(error);
             }
         };
-        coordinator::commit(&self.node.coordinator, self.id, parts, settle).await
+        coordinator::commit(&self.node.coordinator, self.id, parts, finalizer).await
     }
 
     /// Locks the set of serving replicas for the commit of a serializable writer, and checks that it has not changed.
     ///
     /// Reads are validated on the replicas where they ran. Writers on newly serving replicas would not conflict with
     /// them.
-    async fn share_serving(&self, wrote: bool) -> Result<Option<Serving<'_>>> {
+    async fn lock_serving_replicas(&self, wrote: bool) -> Result<Option<ServingGuard<'_>>> {
         if !wrote || self.options.isolation != Isolation::Serializable {
             return Ok(None);
         }
-        let guard = self.node.serving.share_serving(self.options.lock_timeout).await?;
-        self.catalog.check_unmoved()?;
+        let guard = self.node.serving.lock_serving_shared(self.options.lock_timeout).await?;
+        self.catalog.check_replicas_unchanged()?;
         Ok(Some(guard))
     }
 
     /// Writes the changed catalog to the home participant's branch.
-    async fn prepare_catalog(&self, branches: &mut BranchList, ddl: Option<&Ddl>) -> Result<Vec<Purge>> {
+    async fn prepare_catalog(&self, branches: &mut BranchList, ddl: Option<&CatalogOverlay>) -> Result<Vec<Purge>> {
         let Some(ddl) = ddl.filter(|ddl| ddl.has_changes()) else { return Ok(vec![]) };
         let home = self.node.home.site.participant();
         let branch = match branches.iter().find(|(p, _)| *p == home) {
@@ -128,11 +132,11 @@ impl Committer<'_> {
     }
 
     /// Converts the branches to the form that the coordinator needs.
-    fn parts(
+    fn commit_participants(
         &self,
         branches: BranchList,
-        counts: impl Fn(&Arc<dyn Branch>) -> bool,
-    ) -> Result<BTreeMap<ParticipantId, Part>> {
+        decides: impl Fn(&Arc<dyn Branch>) -> bool,
+    ) -> Result<BTreeMap<ParticipantId, CommitBranch>> {
         let committed = self.node.catalog.current.load();
         let mut known = vec![self.node.home.site.participant()];
         for id in committed.sites.keys() {
@@ -140,14 +144,14 @@ impl Committer<'_> {
         }
         let mut parts = BTreeMap::new();
         for (p, branch) in branches {
-            let work = if counts(&branch) {
-                Work::Wrote
+            let work = if decides(&branch) {
+                BranchAccess::Wrote
             } else if self.options.isolation == Isolation::Serializable {
-                Work::ValidatedRead
+                BranchAccess::ValidatedRead
             } else {
-                Work::Read
+                BranchAccess::Read
             };
-            if work == Work::Wrote && !known.contains(&p) {
+            if work == BranchAccess::Wrote && !known.contains(&p) {
                 // After a crash, recovery would not find a branch prepared on a site that is not in the committed
                 // catalog.
                 return Err(Error::unsupported(
@@ -157,7 +161,7 @@ impl Committer<'_> {
             }
             let site = self.node.coordinator.site(p);
             let site = site.ok_or_else(|| Error::internal(format!("participant {p} has no site")))?;
-            parts.insert(p, Part { site, branch, work });
+            parts.insert(p, CommitBranch { site, branch, work });
         }
         Ok(parts)
     }
@@ -165,9 +169,9 @@ impl Committer<'_> {
 
 /// Commits a transaction with at most one deciding participant. The read-only branches commit first, because they can
 /// still fail serialization checks.
-async fn commit_alone(branches: BranchList, counts: impl Fn(&Arc<dyn Branch>) -> bool) -> Result<Timestamp> {
+async fn commit_one_phase(branches: BranchList, decides: impl Fn(&Arc<dyn Branch>) -> bool) -> Result<Timestamp> {
     let mut timestamp = Timestamp(0);
-    let (writers, readers): (BranchList, BranchList) = branches.into_iter().partition(|(_, branch)| counts(branch));
+    let (writers, readers): (BranchList, BranchList) = branches.into_iter().partition(|(_, branch)| decides(branch));
     for (_, branch) in readers.into_iter().chain(writers) {
         timestamp = branch.commit().await?;
     }
@@ -175,16 +179,16 @@ async fn commit_alone(branches: BranchList, counts: impl Fn(&Arc<dyn Branch>) ->
 }
 
 /// Publishes a committed catalog and releases the transaction's locks once the outcome is known.
-struct Settle {
+struct CommitFinalizer {
     txn: Arc<Txn>,
-    ddl: Option<Ddl>,
+    ddl: Option<CatalogOverlay>,
     dropped: Vec<Purge>,
 }
 
 #[dyn_async]
-impl Ending for Settle {
-    async fn end(self: Box<Self>, committed: bool) {
-        let Settle { txn, ddl, dropped } = *self;
+impl OutcomeHook for CommitFinalizer {
+    async fn on_outcome(self: Box<Self>, committed: bool) {
+        let CommitFinalizer { txn, ddl, dropped } = *self;
         match ddl {
             Some(ddl) if committed => {
                 if ddl.has_changes() {

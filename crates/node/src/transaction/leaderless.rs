@@ -7,11 +7,11 @@
 use super::branches::Branches;
 use super::usage::Usage;
 use crate::context::NodeContext;
-use crate::leaderless::CopyId;
+use crate::leaderless::LeaderlessReplicaId;
 use crate::route::{self, Route};
 use atoll_model::leaderless::{Clock, REQUEST_CONSTRAINT};
 use atoll_model::{Error, ErrorKind, FragmentId, Result, SiteId, Table};
-use atoll_ports::leaderless::{Achieved, SessionClock};
+use atoll_ports::leaderless::{AckCount, SessionClock};
 use atoll_ports::site::{BranchOptions, Isolation, RowChange};
 use futures::future::{join_all, try_join_all};
 use parking_lot::Mutex;
@@ -20,18 +20,18 @@ use std::sync::Arc;
 
 /// A transaction's state for leaderless tables.
 #[derive(Default)]
-pub(super) struct Leaderless {
+pub(super) struct LeaderlessState {
     session: Option<Arc<SessionClock>>,
     request: Option<String>,
-    used: BTreeMap<FragmentId, Used>,
+    used: BTreeMap<FragmentId, UsedReplica>,
     /// Chosen replicas that have not caught up yet.
-    due: Vec<CopyId>,
+    pending_catch_up: Vec<LeaderlessReplicaId>,
     /// True if something was read from the current snapshots, which are per statement or per transaction.
     has_read: bool,
 }
 
 #[derive(Clone, Copy)]
-struct Used {
+struct UsedReplica {
     site: SiteId,
     /// True if the replica has caught up for the current statement, or is queued to.
     is_current: bool,
@@ -41,8 +41,8 @@ struct Used {
     is_written: bool,
 }
 
-impl Leaderless {
-    pub(super) fn belongs_to(&mut self, session: &Arc<SessionClock>, request: Option<&str>) {
+impl LeaderlessState {
+    pub(super) fn attach_session(&mut self, session: &Arc<SessionClock>, request: Option<&str>) {
         self.session.get_or_insert_with(|| session.clone());
         if self.request.as_deref() != request {
             self.request = request.map(str::to_owned);
@@ -50,15 +50,15 @@ impl Leaderless {
     }
 
     /// Resets the state for a statement that takes its own snapshots.
-    pub(super) fn renew(&mut self) {
+    pub(super) fn begin_statement(&mut self) {
         self.has_read = false;
         self.used.values_mut().filter(|used| !used.is_locked).for_each(|used| used.is_current = false);
     }
 
     /// Returns true, and records a read, unless a replica must catch up first.
     pub(super) fn may_read(&mut self) -> bool {
-        self.has_read |= self.due.is_empty();
-        self.due.is_empty()
+        self.has_read |= self.pending_catch_up.is_empty();
+        self.pending_catch_up.is_empty()
     }
 }
 
@@ -66,7 +66,7 @@ impl Leaderless {
 pub(super) struct LeaderlessAccess<'a> {
     pub(super) node: &'a NodeContext,
     pub(super) options: &'a BranchOptions,
-    pub(super) leaderless_state: &'a Mutex<Leaderless>,
+    pub(super) leaderless_state: &'a Mutex<LeaderlessState>,
     pub(super) catch_up_lock: &'a tokio::sync::Mutex<()>,
     pub(super) branches: Branches<'a>,
     pub(super) usage: Usage<'a>,
@@ -74,24 +74,25 @@ pub(super) struct LeaderlessAccess<'a> {
 
 impl LeaderlessAccess<'_> {
     /// Returns the replica of a leaderless fragment that the transaction uses, choosing one if necessary.
-    pub(super) fn working_copy(&self, table: &Table, at: usize) -> Option<SiteId> {
+    pub(super) fn working_site(&self, table: &Table, at: usize) -> Option<SiteId> {
         let fragment = table.leaderless().and(table.fragments.get(at))?;
-        let mut part = self.leaderless_state.lock();
-        let Leaderless { session, used, due, .. } = &mut *part;
+        let mut state = self.leaderless_state.lock();
+        let LeaderlessState { session, used, pending_catch_up: pending, .. } = &mut *state;
         let known = used.get(&fragment.id).copied().filter(|used| fragment.replicas.contains(&used.site));
         let mut chosen = match known {
             Some(used) => used,
             None => {
-                let usable = self.node.replicator().map(|replicator| replicator.usable(fragment)).unwrap_or_default();
-                let last = session.as_ref().and_then(|session| session.of(fragment.id).at);
+                let usable =
+                    self.node.replicator().map(|replicator| replicator.usable_replicas(fragment)).unwrap_or_default();
+                let last = session.as_ref().and_then(|session| session.observed(fragment.id).at);
                 let site =
-                    last.filter(|site| usable.contains(site)).or_else(|| self.node.sites.balanced(table, &usable));
+                    last.filter(|site| usable.contains(site)).or_else(|| self.node.sites.balance_read(table, &usable));
                 let site = site.or(fragment.replicas.first().copied())?;
-                Used { site, is_current: false, is_locked: false, is_written: false }
+                UsedReplica { site, is_current: false, is_locked: false, is_written: false }
             }
         };
         if !std::mem::replace(&mut chosen.is_current, true) {
-            due.push((fragment.id, chosen.site));
+            pending.push((fragment.id, chosen.site));
         }
         used.insert(fragment.id, chosen);
         Some(chosen.site)
@@ -100,7 +101,7 @@ impl LeaderlessAccess<'_> {
     /// Like [`Txn::route`], but restricts a leaderless table to the one replica in use, after it has caught up.
     pub(super) async fn working_route<'a>(&self, table: &'a Table, at: usize) -> Result<Route<'a>> {
         let route = route::of_fragment(table, at)?;
-        let Some(site) = self.working_copy(table, at) else { return Ok(route) };
+        let Some(site) = self.working_site(table, at) else { return Ok(route) };
         self.catch_up(false).await?;
         if let Some(used) = self.leaderless_state.lock().used.get_mut(&table.fragments[at].id) {
             used.is_locked = true;
@@ -114,38 +115,43 @@ impl LeaderlessAccess<'_> {
         if self.leaderless_state.lock().may_read() {
             return Ok(());
         }
-        Box::pin(self.catch_up_due(reads)).await
+        Box::pin(self.catch_up_pending(reads)).await
     }
 
-    async fn catch_up_due(&self, reads: bool) -> Result<()> {
+    async fn catch_up_pending(&self, reads: bool) -> Result<()> {
         if self.options.isolation == Isolation::Serializable {
             return Err(Error::unsupported("SERIALIZABLE is not supported with leaderless tables")
                 .detail("Other replicas accept writes that this transaction cannot detect.")
                 .hint("Use REPEATABLE READ, or replication = 'quorum'."));
         }
-        let (replicator, _turn) = (self.node.replicator()?, self.catch_up_lock.lock().await);
+        let (replicator, _guard) = (self.node.replicator()?, self.catch_up_lock.lock().await);
         loop {
-            let (due, session, has_read) = {
-                let mut part = self.leaderless_state.lock();
-                if part.may_read() {
+            let (pending, session, has_read) = {
+                let mut state = self.leaderless_state.lock();
+                if state.may_read() {
                     return Ok(());
                 }
-                (part.due.clone(), part.session.clone(), part.has_read)
+                (state.pending_catch_up.clone(), state.session.clone(), state.has_read)
             };
-            let catch_up = |copy: &CopyId| {
-                let seen = session.as_ref().map(|session| session.of(copy.0)).filter(|seen| seen.at != Some(copy.1));
-                replicator.catch_up(*copy, seen.map(|seen| seen.clock).unwrap_or_default())
+            let catch_up = |replica_id: &LeaderlessReplicaId| {
+                let seen = session
+                    .as_ref()
+                    .map(|session| session.observed(replica_id.0))
+                    .filter(|seen| seen.at != Some(replica_id.1));
+                replicator.catch_up(*replica_id, seen.map(|seen| seen.clock).unwrap_or_default())
             };
-            let standings = try_join_all(due.iter().map(catch_up)).await?;
-            for (copy, standing) in due.iter().zip(standings) {
-                standing.map_or(Ok(()), |standing| self.see_merged(copy.1, standing.merged_at, has_read, reads))?;
+            let standings = try_join_all(pending.iter().map(catch_up)).await?;
+            for (replica_id, standing) in pending.iter().zip(standings) {
+                standing.map_or(Ok(()), |standing| {
+                    self.ensure_snapshot_includes_merge(replica_id.1, standing.merged_at, has_read, reads)
+                })?;
             }
-            self.leaderless_state.lock().due.retain(|copy| !due.contains(copy));
+            self.leaderless_state.lock().pending_catch_up.retain(|replica_id| !pending.contains(replica_id));
         }
     }
 
     /// Ensures that the snapshot on a site includes the changes merged there up to `merged_at`.
-    fn see_merged(&self, site: SiteId, merged_at: u64, has_read: bool, reads: bool) -> Result<()> {
+    fn ensure_snapshot_includes_merge(&self, site: SiteId, merged_at: u64, has_read: bool, reads: bool) -> Result<()> {
         let Some(branch) = self.branches.open_branch(self.node.sites.participant(site)?)? else { return Ok(()) };
         let per_statement = self.options.isolation == Isolation::ReadCommitted;
         if per_statement && !has_read {
@@ -161,17 +167,17 @@ impl LeaderlessAccess<'_> {
 
     /// Discards pending catch-ups after a rollback to a savepoint, so that the next statement does not wait for those
     /// that failed.
-    pub(super) fn forget_due(&self) {
-        let mut part = self.leaderless_state.lock();
-        for (fragment, _) in std::mem::take(&mut part.due) {
-            if part.used.get(&fragment).is_some_and(|used| !used.is_locked) {
-                part.used.remove(&fragment);
+    pub(super) fn discard_pending_catch_up(&self) {
+        let mut state = self.leaderless_state.lock();
+        for (fragment, _) in std::mem::take(&mut state.pending_catch_up) {
+            if state.used.get(&fragment).is_some_and(|used| !used.is_locked) {
+                state.used.remove(&fragment);
             }
         }
     }
 
     /// Rejects a write with a request ID to a table that does not record them, because a retry would be applied twice.
-    pub(super) fn check_keeps_request(&self, table: &Table) -> Result<()> {
+    pub(super) fn check_supports_request_id(&self, table: &Table) -> Result<()> {
         if table.leaderless().is_some() || self.leaderless_state.lock().request.is_none() {
             return Ok(());
         }
@@ -185,29 +191,29 @@ impl LeaderlessAccess<'_> {
     pub(super) async fn apply_leaderless(&self, table: &Arc<Table>, at: usize, changes: Vec<RowChange>) -> Result<()> {
         let site = self.working_route(table, at).await?.writes.first().copied();
         let replica = route::replica(table, at, site.ok_or_else(|| Error::internal("fragment has no replica"))?)?;
-        let (replicator, copy) = (self.node.replicator()?, (replica.fragment, replica.site));
+        let (replicator, replica_id) = (self.node.replicator()?, (replica.fragment, replica.site));
         let (is_first, request) = {
-            let part = self.leaderless_state.lock();
-            let used = part.used.get(&replica.fragment);
-            (used.is_none_or(|used| !used.is_written), part.request.clone())
+            let state = self.leaderless_state.lock();
+            let used = state.used.get(&replica.fragment);
+            (used.is_none_or(|used| !used.is_written), state.request.clone())
         };
         if is_first {
             replicator.check_clock(replica.site).await?;
-            replicator.check_write_quorum(copy)?;
+            replicator.check_write_quorum(replica_id)?;
             self.leaderless_state.lock().used.entry(replica.fragment).and_modify(|used| used.is_written = true);
         }
-        self.usage.uses(replica.fragment, replica.site, true);
-        self.node.sites.get(replica.site)?.written.count(&changes);
+        self.usage.record_access(replica.fragment, replica.site, true);
+        self.node.sites.get(replica.site)?.write_metrics.count(&changes);
         let branch = self.branches.branch_at(replica.site).await?;
         let Some(request) = request else { return branch.apply(&replica, changes).await };
         let outcome = branch.apply_once(&replica, changes, &request).await;
         if outcome.as_ref().is_err_and(|error| error.constraint_name() == Some(REQUEST_CONSTRAINT)) {
             // The duplicate-request error replaces the lost acknowledgement, so it must give the same quorum guarantee.
-            let clock = replicator.standing_of(copy).await?.clock;
-            let achieved = replicator.spread(copy, clock.clone()).await?;
+            let clock = replicator.fetch_progress(replica_id).await?.clock;
+            let achieved = replicator.wait_for_write_quorum(replica_id, clock.clone()).await?;
             if let Some(session) = &self.leaderless_state.lock().session {
-                session.saw(copy.0, &clock, Some(copy.1));
-                session.wrote(Some(achieved));
+                session.observe(replica_id.0, &clock, Some(replica_id.1));
+                session.set_ack_count(Some(achieved));
             }
         }
         outcome
@@ -215,30 +221,33 @@ impl LeaderlessAccess<'_> {
 
     /// Checks before the commit that enough replicas are reachable for each write quorum.
     pub(super) fn check_write_quorums(&self) -> Result<()> {
-        let part = self.leaderless_state.lock();
-        let mut written = part.used.iter().filter(|(_, used)| used.is_written);
+        let state = self.leaderless_state.lock();
+        let mut written = state.used.iter().filter(|(_, used)| used.is_written);
         written.try_for_each(|(fragment, used)| self.node.replicator()?.check_write_quorum((*fragment, used.site)))
     }
 
     /// Advances the session's clock to the last known progress of the replicas used. Called however the transaction
     /// ends.
-    pub(super) fn note_seen(&self) {
-        let part = self.leaderless_state.lock();
-        let (Some(replicator), Some(session)) = (&self.node.replicator, &part.session) else { return };
-        for (fragment, used) in part.used.iter().filter(|(fragment, _)| !part.due.iter().any(|due| due.0 == **fragment))
+    pub(super) fn update_session_clock(&self) {
+        let state = self.leaderless_state.lock();
+        let (Some(replicator), Some(session)) = (&self.node.replicator, &state.session) else { return };
+        for (fragment, used) in state
+            .used
+            .iter()
+            .filter(|(fragment, _)| !state.pending_catch_up.iter().any(|pending| pending.0 == **fragment))
         {
-            let horizon = replicator.last_known((*fragment, used.site)).map(|standing| standing.horizon);
-            session.saw(*fragment, &horizon.unwrap_or_default(), Some(used.site));
+            let horizon = replicator.last_known_progress((*fragment, used.site)).map(|standing| standing.horizon);
+            session.observe(*fragment, &horizon.unwrap_or_default(), Some(used.site));
         }
     }
 
     /// Waits for the write quorums after the commit, and updates the session's clock.
     pub(super) async fn acknowledge(&self, wrote: bool) -> Result<()> {
         let (used, session) = {
-            let mut part = self.leaderless_state.lock();
-            let Leaderless { used, due, .. } = &mut *part;
-            used.retain(|fragment, _| !due.iter().any(|due| due.0 == *fragment));
-            (std::mem::take(used), part.session.clone())
+            let mut state = self.leaderless_state.lock();
+            let LeaderlessState { used, pending_catch_up: pending, .. } = &mut *state;
+            used.retain(|fragment, _| !pending.iter().any(|pending| pending.0 == *fragment));
+            (std::mem::take(used), state.session.clone())
         };
         let mut achieved = Ok(None);
         if !used.is_empty() {
@@ -248,7 +257,7 @@ impl LeaderlessAccess<'_> {
             achieved = all.map(|all| all.into_iter().flatten().min());
         }
         if let Some(session) = session.filter(|_| wrote) {
-            session.wrote(achieved.clone().unwrap_or_default());
+            session.set_ack_count(achieved.clone().unwrap_or_default());
         }
         achieved.map(drop)
     }
@@ -256,33 +265,36 @@ impl LeaderlessAccess<'_> {
     async fn acknowledge_at(
         &self,
         fragment: FragmentId,
-        used: Used,
+        used: UsedReplica,
         wrote: bool,
         session: Option<&SessionClock>,
-    ) -> Result<Option<Achieved>> {
-        let (replicator, copy) = (self.node.replicator()?, (fragment, used.site));
+    ) -> Result<Option<AckCount>> {
+        let (replicator, replica_id) = (self.node.replicator()?, (fragment, used.site));
         let is_written = used.is_written && wrote;
-        if !replicator.knows(fragment) || (!is_written && session.is_none()) {
+        if !replicator.has_fragment(fragment) || (!is_written && session.is_none()) {
             return Ok(None);
         }
-        let asking = async {
+        let fetch = async {
             if is_written {
                 // The second phase of a two-phase commit may still be in progress.
-                self.node.coordinator.clear(self.node.sites.participant(used.site)?).await?;
+                self.node.coordinator.wait_for_acknowledged_commits(self.node.sites.participant(used.site)?).await?;
             }
-            replicator.standing_of(copy).await
+            replicator.fetch_progress(replica_id).await
         };
-        let standing = asking.await.map_err(|error| if wrote { unconfirmed(&error) } else { error })?;
-        session.inspect(|session| session.saw(fragment, &standing.horizon, Some(used.site)));
+        let standing = fetch.await.map_err(|error| if wrote { unconfirmed_commit_error(&error) } else { error })?;
+        session.inspect(|session| session.observe(fragment, &standing.horizon, Some(used.site)));
         if !is_written {
             return Ok(None);
         }
-        replicator.wrote();
-        replicator.spread(copy, Clock::from_iter([(used.site, standing.clock.get(used.site))])).await.map(Some)
+        replicator.notify_local_write();
+        replicator
+            .wait_for_write_quorum(replica_id, Clock::from_iter([(used.site, standing.clock.get(used.site))]))
+            .await
+            .map(Some)
     }
 }
 
-fn unconfirmed(cause: &Error) -> Error {
+fn unconfirmed_commit_error(cause: &Error) -> Error {
     Error::new(
         ErrorKind::StatementCompletionUnknown,
         "the transaction is committed, but a replica that it used has since become unavailable",
@@ -293,7 +305,7 @@ fn unconfirmed(cause: &Error) -> Error {
 
 /// Rejects updates of the key. Such an update amounts to a DELETE and an INSERT, whose conflicts would be resolved
 /// independently.
-pub(super) fn check_keys_stay(table: &Table, changes: &[RowChange]) -> Result<()> {
+pub(super) fn check_keys_unchanged(table: &Table, changes: &[RowChange]) -> Result<()> {
     let key = if table.leaderless().is_some() { table.key_positions() } else { return Ok(()) };
     let moves = |change: &RowChange| match change {
         RowChange::Update { old, new } => key.iter().any(|at| !old[*at].matches(&new[*at])),

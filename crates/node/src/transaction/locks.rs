@@ -4,10 +4,10 @@
 
 use super::branches::Branches;
 use super::catalog::CatalogState;
-use super::pending_catalog::Ddl;
-use crate::admission::HURRY;
+use super::pending_catalog::CatalogOverlay;
+use crate::admission::BYPASS_TIMEOUT;
 use crate::context::NodeContext;
-use crate::gates::{Held, Request};
+use crate::table_locks::{TableLockGuard, TableLockRequest};
 use crate::term::{self, Resource};
 use atoll_model::{Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::TableLock;
@@ -20,11 +20,11 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(super) struct LockSet {
     /// Table locks on this node.
-    held: Mutex<Vec<Held>>,
+    held: Mutex<Vec<TableLockGuard>>,
     /// The corresponding cluster-wide locks.
-    shared: Mutex<Vec<term::Guard>>,
+    shared: Mutex<Vec<term::ClusterLockGuard>>,
     /// The cluster-wide lock that the transaction is waiting for.
-    wants: Mutex<Option<term::Lock>>,
+    wants: Mutex<Option<term::ClusterLock>>,
 }
 
 impl LockSet {
@@ -34,8 +34,8 @@ impl LockSet {
     }
 
     /// Returns the cluster-wide table locks that are held, and the lock that is awaited.
-    pub(super) fn cluster_locks(&self) -> (Vec<term::Lock>, Option<term::Lock>) {
-        let held = self.shared.lock().iter().map(term::Guard::lock).collect();
+    pub(super) fn cluster_locks(&self) -> (Vec<term::ClusterLock>, Option<term::ClusterLock>) {
+        let held = self.shared.lock().iter().map(term::ClusterLockGuard::lock).collect();
         (held, *self.wants.lock())
     }
 
@@ -62,18 +62,18 @@ impl Locker<'_> {
     }
 
     /// Returns the transaction's overlay, creating it if necessary.
-    pub(super) async fn ddl(&self) -> Result<Ddl> {
+    pub(super) async fn ddl(&self) -> Result<CatalogOverlay> {
         if let Some(ddl) = self.catalog_state.lock().ddl.clone() {
             return Ok(ddl);
         }
         // The change may not involve external databases, so wait only briefly. Idle transactions there must not block
         // DDL.
-        self.branches.admit(HURRY, true).await?;
-        let deadlocked = || self.node.deadlocks().waits_for_itself(self.id);
-        let request = Request { owner: self.id, timeout: self.options.lock_timeout, deadlocked: &deadlocked };
-        let right = self.waiting_for(Resource::Catalog, Mode::Exclusive, self.node.catalog.lock());
-        let taking = async { self.node.gates.lock_catalog(right, &request).await? };
-        let lock = self.node.deadlocks().watched(self.id, taking).await?;
+        self.branches.admit(BYPASS_TIMEOUT, true).await?;
+        let deadlocked = || self.node.deadlocks().detect_local_deadlock(self.id);
+        let request = TableLockRequest { owner: self.id, timeout: self.options.lock_timeout, deadlocked: &deadlocked };
+        let catalog_lock = self.waiting_for(Resource::Catalog, Mode::Exclusive, self.node.catalog.lock());
+        let acquire = async { self.node.table_locks.lock_catalog(catalog_lock, &request).await? };
+        let lock = self.node.deadlocks().with_deadlock_detection(self.id, acquire).await?;
         let base = self.node.catalog.current.load_full();
         let mut state = self.catalog_state.lock();
         if self.options.isolation != Isolation::ReadCommitted && !Arc::ptr_eq(&state.definitions, &base) {
@@ -83,26 +83,27 @@ impl Locker<'_> {
             )
             .hint("The transaction might succeed if retried."));
         }
-        let ddl = Ddl::new(base.clone(), lock);
+        let ddl = CatalogOverlay::new(base.clone(), lock);
         *state = CatalogState { definitions: base, ddl: Some(ddl.clone()) };
         Ok(ddl)
     }
 
     /// Acquires a table lock unless it is already held.
-    pub(super) async fn hold(&self, table: RelationId, lock: TableLock) -> Result<()> {
+    pub(super) async fn acquire_table_lock(&self, table: RelationId, lock: TableLock) -> Result<()> {
         let held = self.lock_set.held.lock().iter().find(|h| h.table == table).map(|h| h.lock);
         if matches!((held, lock), (Some(TableLock::Exclusive), _) | (Some(TableLock::Write), TableLock::Write)) {
             return Ok(());
         }
         self.branches.admit_for(table).await?;
-        let taking = async {
-            self.share(table, lock).await?;
-            let deadlocked = || self.node.deadlocks().waits_for_itself(self.id);
-            let request = Request { owner: self.id, timeout: self.options.lock_timeout, deadlocked: &deadlocked };
+        let acquire = async {
+            self.acquire_cluster_lock(table, lock).await?;
+            let deadlocked = || self.node.deadlocks().detect_local_deadlock(self.id);
+            let request =
+                TableLockRequest { owner: self.id, timeout: self.options.lock_timeout, deadlocked: &deadlocked };
             if held.is_some() {
-                return self.node.gates.upgrade(&self.lock_set.held, table, &request).await;
+                return self.node.table_locks.upgrade(&self.lock_set.held, table, &request).await;
             }
-            let lock = self.node.gates.lock(table, lock, &request).await?;
+            let lock = self.node.table_locks.lock(table, lock, &request).await?;
             let mut held = self.lock_set.held.lock();
             // Another task of the statement may have acquired the lock in the meantime.
             if !held.iter().any(|h| h.table == table) {
@@ -110,34 +111,34 @@ impl Locker<'_> {
             }
             Ok(())
         };
-        self.node.deadlocks().watched(self.id, taking).await
+        self.node.deadlocks().with_deadlock_detection(self.id, acquire).await
     }
 
     /// Acquires the cluster-wide lock that corresponds to a table lock.
-    async fn share(&self, table: RelationId, lock: TableLock) -> Result<()> {
+    async fn acquire_cluster_lock(&self, table: RelationId, lock: TableLock) -> Result<()> {
         let Some(term) = &self.node.role.term else { return Ok(()) };
         let mode = match lock {
             TableLock::Write => Mode::Shared,
             TableLock::Exclusive => Mode::Exclusive,
         };
         let resource = Resource::Table(table);
-        let taking = term.lock(resource, mode, self.options.lock_timeout);
-        let guard = self.waiting_for(resource, mode, taking).await?;
+        let acquire = term.lock(resource, mode, self.options.lock_timeout);
+        let guard = self.waiting_for(resource, mode, acquire).await?;
         self.lock_set.shared.lock().push(guard);
         Ok(())
     }
 
     /// Awaits `acquire` while the deadlock detector sees the transaction as waiting for a cluster-wide lock.
-    async fn waiting_for<T>(&self, resource: Resource, mode: Mode, taking: impl Future<Output = T>) -> T {
+    async fn waiting_for<T>(&self, resource: Resource, mode: Mode, acquire: impl Future<Output = T>) -> T {
         /// Clears the awaited lock on drop.
-        struct Shown<'a>(&'a LockSet);
-        impl Drop for Shown<'_> {
+        struct AwaitedLockGuard<'a>(&'a LockSet);
+        impl Drop for AwaitedLockGuard<'_> {
             fn drop(&mut self) {
                 *self.0.wants.lock() = None;
             }
         }
-        let _shown = Shown(self.lock_set);
+        let _guard = AwaitedLockGuard(self.lock_set);
         *self.lock_set.wants.lock() = Some((resource, mode));
-        taking.await
+        acquire.await
     }
 }

@@ -40,11 +40,11 @@ use atoll_ports::site::BranchOptions;
 use branches::{BranchList, BranchSet};
 use catalog::CatalogState;
 use constraints::deferred::Deferred;
-use leaderless::Leaderless;
+use leaderless::LeaderlessState;
 use locks::LockSet;
 use parking_lot::Mutex;
-use pending_catalog::Ddl;
-use placement::Known;
+use pending_catalog::CatalogOverlay;
+use placement::LockedParents;
 use reader::ReplicaChoices;
 use snapshots::SnapshotState;
 use std::sync::atomic::AtomicBool;
@@ -66,9 +66,9 @@ pub(crate) struct Txn {
     snapshot_state: SnapshotState,
     choices: ReplicaChoices,
     usage_log: UsageLog,
-    parent_cache: Mutex<Known>,
+    parent_cache: Mutex<LockedParents>,
     deferred_state: Mutex<Deferred>,
-    leaderless_state: Mutex<Leaderless>,
+    leaderless_state: Mutex<LeaderlessState>,
     /// Held while replicas of leaderless tables catch up.
     catch_up_lock: tokio::sync::Mutex<()>,
     outgoing: Mutex<Outgoing>,
@@ -79,7 +79,7 @@ pub(crate) struct Txn {
 
 /// The state that `ROLLBACK TO` restores, apart from the branches' own savepoints.
 struct Savepoint {
-    deferred: constraints::deferred::Mark,
+    deferred: constraints::deferred::DeferredSavepoint,
     outgoing: usize,
     catalog: CatalogState,
 }
@@ -116,19 +116,19 @@ impl Txn {
     }
 
     /// Ends the transaction and returns what is left to commit or roll back, or `None` if it has already ended.
-    fn finish(&self) -> Option<(BranchList, Option<Ddl>)> {
+    fn finish(&self) -> Option<(BranchList, Option<CatalogOverlay>)> {
         let branches = self.branch_set.finish()?;
         self.savepoints.lock().clear();
         Some((branches, self.catalog_state.lock().ddl.take()))
     }
 
     /// Releases everything that other transactions may wait for. `undone` holds catalog changes that did not commit.
-    fn release(&self, undone: Option<Ddl>) {
+    fn release(&self, undone: Option<CatalogOverlay>) {
         if let Some(ddl) = undone {
             ddl.forget_created(&self.node);
         }
         self.usage().end_changes();
-        self.leaderless().note_seen();
+        self.leaderless().update_session_clock();
         self.lock_set.release();
         self.parent_cache.lock().clear();
         self.branch_set.release_admission();

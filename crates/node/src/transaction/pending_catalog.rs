@@ -2,10 +2,10 @@
 //!
 //! Invariant: the overlay holds the catalog lock, so it is always based on the latest committed catalog.
 
-use crate::catalog::CatalogRight;
+use crate::catalog::CatalogLockGuard;
 use crate::context::NodeContext;
-use crate::definitions::Definitions;
 use crate::groups::log_fragment;
+use crate::indexed_catalog::Definitions;
 use crate::persist::{self, CATALOG, PURGES, Purge};
 use crate::publish;
 use atoll_model::{Catalog, Fragment, Result};
@@ -15,18 +15,18 @@ use std::sync::Arc;
 
 /// Uncommitted catalog changes.
 #[derive(Clone)]
-pub(super) struct Ddl {
+pub(super) struct CatalogOverlay {
     /// The committed catalog on which the changes are based.
     base: Arc<Definitions>,
     pub(super) current: Arc<Definitions>,
     /// The catalog lock, shared with the clones in savepoints.
-    _lock: Arc<CatalogRight>,
+    _lock: Arc<CatalogLockGuard>,
 }
 
-impl Ddl {
+impl CatalogOverlay {
     /// Starts an overlay without changes.
-    pub(super) fn new(base: Arc<Definitions>, lock: CatalogRight) -> Self {
-        Ddl { current: base.clone(), base, _lock: Arc::new(lock) }
+    pub(super) fn new(base: Arc<Definitions>, lock: CatalogLockGuard) -> Self {
+        CatalogOverlay { current: base.clone(), base, _lock: Arc::new(lock) }
     }
 
     pub(super) fn has_changes(&self) -> bool {
@@ -34,19 +34,20 @@ impl Ddl {
     }
 
     /// Returns an overlay that has no changes but retains the lock.
-    pub(super) fn emptied(self, definitions: &Arc<Definitions>) -> Self {
-        Ddl { current: definitions.clone(), ..self }
+    pub(super) fn without_changes(self, definitions: &Arc<Definitions>) -> Self {
+        CatalogOverlay { current: definitions.clone(), ..self }
     }
 
     /// Writes the new catalog, the replicas to purge and the positions of new sequences to the committing branch.
     pub(super) async fn write(&self, node: &NodeContext, branch: &dyn Branch) -> Result<Vec<Purge>> {
         let catalog = &self.current.catalog;
         persist::write(branch, CATALOG, catalog.written_format(), &**catalog)?;
-        let kept: BTreeSet<Purge> = copies(&self.current).collect();
-        let mut dropped: Vec<Purge> = copies(&self.base).filter(|copy| !kept.contains(copy)).collect();
+        let replicas: BTreeSet<Purge> = purgeable_replicas(&self.current).collect();
+        let mut dropped: Vec<Purge> =
+            purgeable_replicas(&self.base).filter(|replica| !replicas.contains(replica)).collect();
         dropped.extend(purges_at_members(node, &self.base, catalog, &dropped));
         for group in self.base.groups().filter(|group| !catalog.is_group(group.id)) {
-            persist::remove(branch, &persist::group(group.id))?;
+            persist::remove(branch, &persist::roster_key(group.id))?;
         }
         if !dropped.is_empty() {
             // Read the list from a new branch, because `branch` may have an older snapshot. The catalog lock excludes
@@ -60,12 +61,12 @@ impl Ddl {
         for (id, sequence) in &self.current.sequences {
             if !self.base.sequences.contains_key(id) {
                 // Only the coordinator holds sequence leases.
-                let keeps = node.role.term.as_ref().is_none_or(|term| term.leads());
-                node.sequences.write_created(sequence, branch, keeps).await?;
+                let serves_locally = node.role.term.as_ref().is_none_or(|term| term.is_coordinator());
+                node.sequences.write_created(sequence, branch, serves_locally).await?;
             }
         }
         for id in self.base.sequences.keys().filter(|id| !self.current.sequences.contains_key(id)) {
-            persist::remove(branch, &persist::sequence(*id))?;
+            persist::remove(branch, &persist::sequence_key(*id))?;
         }
         Ok(dropped)
     }
@@ -74,8 +75,8 @@ impl Ddl {
     pub(super) async fn publish(&self, node: &NodeContext, dropped: Vec<Purge>) {
         for id in self.current.sequences.keys().filter(|id| !self.base.sequences.contains_key(id)) {
             match &node.role.term {
-                Some(term) if !term.leads() => node.sequences.forget(*id),
-                _ => node.sequences.committed(*id).await,
+                Some(term) if !term.is_coordinator() => node.sequences.forget(*id),
+                _ => node.sequences.mark_committed(*id).await,
             }
         }
         for id in self.base.sequences.keys().filter(|id| !self.current.sequences.contains_key(id)) {
@@ -90,10 +91,10 @@ impl Ddl {
         self.forget_created_since(None, node);
     }
 
-    pub(super) fn forget_created_since(&self, before: Option<&Ddl>, node: &NodeContext) {
-        let kept = before.map_or(&self.base, |b| &b.current);
+    pub(super) fn forget_created_since(&self, before: Option<&CatalogOverlay>, node: &NodeContext) {
+        let replicas = before.map_or(&self.base, |b| &b.current);
         for id in self.current.sequences.keys() {
-            if !kept.sequences.contains_key(id) && !self.base.sequences.contains_key(id) {
+            if !replicas.sequences.contains_key(id) && !self.base.sequences.contains_key(id) {
                 node.sequences.forget(*id);
             }
         }
@@ -102,12 +103,13 @@ impl Ddl {
 
 /// Returns all replicas that must be purged when they are dropped. Adopted tables are never purged, but are included
 /// for replica groups, which must remove their record of them.
-pub(super) fn copies(catalog: &Catalog) -> impl Iterator<Item = Purge> {
+pub(super) fn purgeable_replicas(catalog: &Catalog) -> impl Iterator<Item = Purge> {
     let made = move |f: &Fragment| {
-        let (id, sites) = (f.id, f.copies().filter(|site| !f.adopted.contains_key(site) || catalog.is_group(*site)));
+        let (id, sites) =
+            (f.id, f.all_replicas().filter(|site| !f.adopted.contains_key(site) || catalog.is_group(*site)));
         sites.map(|site| (site, id)).collect::<Vec<_>>()
     };
-    catalog.tables.values().flat_map(move |t| t.fragments.iter().chain(t.heirs()).flat_map(made))
+    catalog.tables.values().flat_map(move |t| t.fragments.iter().chain(t.target_fragments()).flat_map(made))
 }
 
 /// Returns the purges needed on the members of dropped groups, which can no longer purge anything themselves. These are
@@ -119,7 +121,7 @@ fn purges_at_members(node: &NodeContext, before: &Catalog, next: &Catalog, dropp
         let fragments =
             earlier.iter().chain(dropped).filter(|(site, _)| *site == group.id).map(|(_, fragment)| *fragment);
         for fragment in fragments.chain([log_fragment(group.id)]) {
-            purges.extend(before.stored_at(group.id).into_iter().map(|member| (member, fragment)));
+            purges.extend(before.storage_sites(group.id).into_iter().map(|member| (member, fragment)));
         }
     }
     purges

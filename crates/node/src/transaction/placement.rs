@@ -10,32 +10,34 @@ use super::catalog::CatalogView;
 use super::constraints::missing_parent;
 use crate::route;
 use crate::rows::Describe;
-use atoll_model::{Error, ErrorKind, Fragmentation, IndexId, Place, RelationId, Result, Table, Value, hash_values};
+use atoll_model::{
+    Error, ErrorKind, Fragmentation, IndexId, RelationId, Result, RowPlacement, Table, Value, hash_values,
+};
 use atoll_ports::site::LockMode;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Maximum number of cached parent rows. The cache is cleared when it is full, but the locks are retained.
-const MAX_KNOWN: usize = 100_000;
+const MAX_CACHED_PARENTS: usize = 100_000;
 
 /// A table, a unique index and a hash of the values.
-type KnownKey = (RelationId, Option<IndexId>, u64);
+type ParentKey = (RelationId, Option<IndexId>, u64);
 
 /// A cache of the parent rows that this transaction has found and locked, with their fragments.
 #[derive(Default)]
-pub(super) struct Known {
-    rows: HashMap<KnownKey, Vec<(Vec<Value>, usize)>>,
+pub(super) struct LockedParents {
+    rows: HashMap<ParentKey, Vec<(Vec<Value>, usize)>>,
 }
 
-impl Known {
+impl LockedParents {
     fn get(&self, table: RelationId, index: Option<IndexId>, values: &[&Value]) -> Option<usize> {
         let bucket = self.rows.get(&(table, index, hash_values(values)))?;
         bucket.iter().find(|(v, _)| v.iter().zip(values).all(|(a, b)| a.matches(b))).map(|(_, at)| *at)
     }
 
     pub(super) fn put(&mut self, table: RelationId, index: Option<IndexId>, values: &[&Value], at: usize) {
-        if self.rows.len() >= MAX_KNOWN {
+        if self.rows.len() >= MAX_CACHED_PARENTS {
             self.rows.clear();
         }
         let key = (table, index, hash_values(values));
@@ -56,18 +58,18 @@ impl Known {
 
 /// Finds the fragment of a row.
 pub(super) struct Placement<'a> {
-    pub(super) parent_cache: &'a Mutex<Known>,
+    pub(super) parent_cache: &'a Mutex<LockedParents>,
     pub(super) catalog: CatalogView<'a>,
     pub(super) branches: Branches<'a>,
 }
 
 impl Placement<'_> {
     /// Returns the fragment of an existing or prospective row in the transaction's snapshot. Takes no locks.
-    pub(super) async fn place_seen(&self, table: &Arc<Table>, row: &[Value]) -> Result<usize> {
+    pub(super) async fn place_in_snapshot(&self, table: &Arc<Table>, row: &[Value]) -> Result<usize> {
         match table.place(row) {
-            Place::Fragment(at) => Ok(at),
-            Place::Nowhere => Err(no_fragment_for(table, row)),
-            Place::WithParent => {
+            RowPlacement::Fragment(at) => Ok(at),
+            RowPlacement::Nowhere => Err(no_fragment_error(table, row)),
+            RowPlacement::WithParent => {
                 let (parent, value) = self.parent_of(table, row)?;
                 if let Some(at) = self.parent_cache.lock().get(parent.id, None, &[value]) {
                     return Ok(at);
@@ -79,7 +81,7 @@ impl Placement<'_> {
                         return Ok(at);
                     }
                 }
-                Err(no_parent(table, row, &parent))
+                Err(no_parent_error(table, row, &parent))
             }
         }
     }
@@ -87,14 +89,14 @@ impl Placement<'_> {
     /// Returns the fragment to which a row must be written. Locks the parent row if that determines the fragment.
     pub(super) async fn place_for_write(&self, table: &Arc<Table>, row: &[Value]) -> Result<usize> {
         match table.place(row) {
-            Place::Fragment(at) => Ok(at),
-            Place::Nowhere => Err(no_fragment_for(table, row)),
-            Place::WithParent => {
+            RowPlacement::Fragment(at) => Ok(at),
+            RowPlacement::Nowhere => Err(no_fragment_error(table, row)),
+            RowPlacement::WithParent => {
                 let (parent, value) = self.parent_of(table, row)?;
                 let fragments = 0..parent.fragments.len();
                 self.locked_parent(&parent, None, &[value], fragments)
                     .await?
-                    .ok_or_else(|| no_parent(table, row, &parent))
+                    .ok_or_else(|| no_parent_error(table, row, &parent))
             }
         }
     }
@@ -113,7 +115,7 @@ impl Placement<'_> {
             .ok_or_else(|| Error::internal(format!("the parent of table \"{}\" is missing", table.name)))?;
         let value = table.position(*column).map_or(&Value::Null, |p| &row[p]);
         if value.is_null() {
-            return Err(no_fragment_for(table, row));
+            return Err(no_fragment_error(table, row));
         }
         Ok((parent, value))
     }
@@ -173,21 +175,21 @@ impl Placement<'_> {
                     row[at] = value.clone();
                 }
             }
-            let seen = match self.place_seen(table, &row).await {
+            let seen = match self.place_in_snapshot(table, &row).await {
                 Ok(at) => Some(at),
                 Err(e) if matches!(e.kind(), ErrorKind::CheckViolation | ErrorKind::ForeignKeyViolation) => None,
                 Err(e) => return Err(e),
             };
             // A derived row may have moved with its parent since the statement began.
-            let follows = matches!(table.place(&row), Place::WithParent);
-            let others = (0..table.fragments.len()).filter(|at| follows && Some(*at) != seen);
+            let is_derived = matches!(table.place(&row), RowPlacement::WithParent);
+            let others = (0..table.fragments.len()).filter(|at| is_derived && Some(*at) != seen);
             return Ok(seen.into_iter().chain(others).collect());
         }
         Ok((0..table.fragments.len()).collect())
     }
 }
 
-fn no_fragment_for(table: &Table, row: &[Value]) -> Error {
+fn no_fragment_error(table: &Table, row: &[Value]) -> Error {
     let (columns, values): (Vec<_>, Vec<_>) =
         table.fragmentation_positions().into_iter().map(|p| (table.columns[p].id, row[p].clone())).unzip();
     let described = table.describe(&columns, &values).replacen(")=(", ") = (", 1);
@@ -196,8 +198,8 @@ fn no_fragment_for(table: &Table, row: &[Value]) -> Error {
         .table(&table.name)
 }
 
-fn no_parent(table: &Table, row: &[Value], parent: &Table) -> Error {
-    let Fragmentation::Derived { column, .. } = &table.fragmentation else { return no_fragment_for(table, row) };
+fn no_parent_error(table: &Table, row: &[Value], parent: &Table) -> Error {
+    let Fragmentation::Derived { column, .. } = &table.fragmentation else { return no_fragment_error(table, row) };
     let key = table.foreign_keys.iter().find(|k| k.parent == parent.id && k.columns == [*column]);
     let name = key.map_or("", |k| k.name.as_str());
     let value: Vec<Value> = table.position(*column).map(|p| row[p].clone()).into_iter().collect();

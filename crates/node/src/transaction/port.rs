@@ -2,17 +2,19 @@
 //!
 //! Invariant: every call that can wait for a lock runs under the deadlock detector.
 
-use super::branches::{BranchList, ended};
-use super::pending_catalog::Ddl;
+use super::branches::{BranchList, transaction_ended_error};
+use super::pending_catalog::CatalogOverlay;
 use super::{Savepoint, Txn};
-use crate::active::ActiveTransaction;
+use crate::active_transactions::ActiveTransaction;
 use crate::term::{self, Resource};
 use crate::time::wall_clock;
 use atoll_macros::dyn_async;
 use atoll_model::{
     Catalog, CatalogCommand, CatalogVersion, Error, IndexId, Result, Row, SiteId, Table, Timestamp, Value,
 };
-use atoll_ports::cluster::{FragmentRef, TableLock, Transaction, TransactionInfo, TransactionState, Use, Version};
+use atoll_ports::cluster::{
+    FragmentRef, FragmentVersion, ReplicaAccess, TableLock, Transaction, TransactionInfo, TransactionState,
+};
 use atoll_ports::leaderless::SessionClock;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
@@ -35,12 +37,12 @@ impl Transaction for Txn {
         self.catalog_state.lock().definitions.catalog.clone()
     }
 
-    fn reads_once(&self) {
+    fn set_single_read(&self) {
         self.branch_set.set_single_read();
     }
 
-    fn belongs_to(&self, session: &Arc<SessionClock>, request: Option<&str>) {
-        self.leaderless_state.lock().belongs_to(session, request);
+    fn attach_session(&self, session: &Arc<SessionClock>, request: Option<&str>) {
+        self.leaderless_state.lock().attach_session(session, request);
     }
 
     async fn begin_statement(&self) -> Result<()> {
@@ -54,14 +56,14 @@ impl Transaction for Txn {
     async fn lock_definitions(&self, tables: &[Arc<Table>]) -> Result<()> {
         self.locks().lock_catalog().await?;
         for table in tables {
-            self.locks().hold(table.id, TableLock::Exclusive).await?;
-            self.replica_sync().settle(table, None).await?;
+            self.locks().acquire_table_lock(table.id, TableLock::Exclusive).await?;
+            self.replica_sync().converge_replicas(table, None).await?;
         }
         self.statements().begin().await
     }
 
     async fn lock_table(&self, table: &Arc<Table>, lock: TableLock) -> Result<()> {
-        self.locks().hold(table.id, lock).await?;
+        self.locks().acquire_table_lock(table.id, lock).await?;
         self.catalog_view().check_current(table).map_err(Error::before_any_effect)
     }
 
@@ -69,37 +71,37 @@ impl Transaction for Txn {
         self.reader().get(fragment, key).await
     }
 
-    async fn get_alone(&self, fragment: &FragmentRef, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
+    async fn get_single_row(&self, fragment: &FragmentRef, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
         self.reader().get_alone(fragment, key, wanted).await
     }
 
     fn scan(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)> {
-        self.reader().scan_copy(fragment, request)
+        self.reader().scan_replica(fragment, request)
     }
 
     fn query(&self, site: SiteId, query: SiteQuery) -> Result<BatchStream> {
-        self.reader().query_copies(site, query)
+        self.reader().query_replicas(site, query)
     }
 
     fn site_for_read(&self, fragment: &FragmentRef) -> SiteId {
-        let site = self.reader().choose(&fragment.table, fragment.at).unwrap_or(SiteId(0));
+        let site = self.reader().choose_replica(&fragment.table, fragment.at).unwrap_or(SiteId(0));
         self.snapshots().announce(site);
         site
     }
 
-    fn take_uses(&self) -> Vec<Use> {
+    fn take_replica_accesses(&self) -> Vec<ReplicaAccess> {
         self.usage().take_used_replicas()
     }
 
-    fn note_reads(&self) {
+    fn start_recording_reads(&self) {
         self.usage().start_recording();
     }
 
-    fn noted_reads(&self) -> Vec<FragmentRef> {
+    fn recorded_reads(&self) -> Vec<FragmentRef> {
         self.usage().recorded_fragments()
     }
 
-    async fn versions(&self, fragments: &[FragmentRef]) -> Result<Option<Vec<Version>>> {
+    async fn versions(&self, fragments: &[FragmentRef]) -> Result<Option<Vec<FragmentVersion>>> {
         self.reader().versions_of(fragments).await
     }
 
@@ -111,11 +113,14 @@ impl Transaction for Txn {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
         // Row locks are valid only while their replica is not replaced, which the table lock prevents.
-        self.locks().hold(fragment.table.id, TableLock::Write).await?;
+        self.locks().acquire_table_lock(fragment.table.id, TableLock::Write).await?;
         self.catalog_view().check_locks(&fragment.table, fragment.at)?;
         self.node
             .deadlocks()
-            .watched(self.id, self.row_locks().lock_rows(&fragment.table, fragment.at, keys, mode, wait))
+            .with_deadlock_detection(
+                self.id,
+                self.row_locks().lock_rows(&fragment.table, fragment.at, keys, mode, wait),
+            )
             .await
     }
 
@@ -129,14 +134,14 @@ impl Transaction for Txn {
     }
 
     async fn place(&self, table: &Arc<Table>, row: &[Value]) -> Result<usize> {
-        self.placement().place_seen(table, row).await
+        self.placement().place_in_snapshot(table, row).await
     }
 
     async fn write(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
-        self.node.deadlocks().watched(self.id, self.writer().write_rows(table, changes)).await
+        self.node.deadlocks().with_deadlock_detection(self.id, self.writer().write_rows(table, changes)).await
     }
 
-    fn lost_copy(&self) -> Option<SiteId> {
+    fn failed_replica_site(&self) -> Option<SiteId> {
         self.branch_set.failed_site()
     }
 
@@ -146,7 +151,7 @@ impl Transaction for Txn {
         key: &[Value],
         set: &[(usize, SiteExpr)],
     ) -> Result<Option<bool>> {
-        self.node.deadlocks().watched(self.id, self.writer().update_at_site(fragment, key, set)).await
+        self.node.deadlocks().with_deadlock_detection(self.id, self.writer().update_at_site(fragment, key, set)).await
     }
 
     fn savepoint(&self) -> u64 {
@@ -163,7 +168,7 @@ impl Transaction for Txn {
 
     fn rollback_to(&self, savepoint: u64) {
         self.parent_cache.lock().clear();
-        self.leaderless().forget_due();
+        self.leaderless().discard_pending_catch_up();
         let at = savepoint as usize;
         self.branch_set.rollback_to(at);
         let mut savepoints = self.savepoints.lock();
@@ -175,7 +180,7 @@ impl Transaction for Txn {
     }
 
     fn has_writes(&self) -> bool {
-        self.catalog_state.lock().ddl.as_ref().is_some_and(Ddl::has_changes) || self.branch_set.has_writes()
+        self.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::has_changes) || self.branch_set.has_writes()
     }
 
     fn take_outgoing(&self) -> Option<(Arc<Table>, Vec<Row>)> {
@@ -187,7 +192,7 @@ impl Transaction for Txn {
     }
 
     async fn set_constraints(&self, names: Option<&[String]>, deferred: bool) -> Result<()> {
-        self.node.deadlocks().watched(self.id, self.deferred().set_deferred(names, deferred)).await
+        self.node.deadlocks().with_deadlock_detection(self.id, self.deferred().set_deferred(names, deferred)).await
     }
 
     async fn commit(&self) -> Result<Timestamp> {
@@ -198,15 +203,16 @@ impl Transaction for Txn {
         if let Err(error) = self
             .node
             .deadlocks()
-            .watched(self.id, self.deferred().check_all_deferred())
+            .with_deadlock_detection(self.id, self.deferred().check_all_deferred())
             .await
             .and(self.leaderless().check_write_quorums())
         {
             self.rollback();
             return Err(error);
         }
-        let (branches, ddl) = self.finish().ok_or_else(ended)?;
-        let wrote = ddl.as_ref().is_some_and(Ddl::has_changes) || branches.iter().any(|(_, b)| b.has_writes());
+        let (branches, ddl) = self.finish().ok_or_else(transaction_ended_error)?;
+        let wrote =
+            ddl.as_ref().is_some_and(CatalogOverlay::has_changes) || branches.iter().any(|(_, b)| b.has_writes());
         let timestamp = self.committer().commit_branches(branches, ddl).await?;
         self.leaderless().acknowledge(wrote).await.map(|()| timestamp)
     }
@@ -229,7 +235,7 @@ impl ActiveTransaction for Txn {
         self.branch_set.all()
     }
 
-    fn cluster_locks(&self) -> (Vec<term::Lock>, Option<term::Lock>) {
+    fn cluster_locks(&self) -> (Vec<term::ClusterLock>, Option<term::ClusterLock>) {
         let (mut held, awaited) = self.lock_set.cluster_locks();
         if self.catalog_view().holds_catalog_lock() {
             held.push((Resource::Catalog, Mode::Exclusive));

@@ -3,16 +3,16 @@
 //! Invariant: a statement reads the same replica of a fragment throughout.
 
 use super::Txn;
-use super::branches::{Branches, ended};
+use super::branches::{Branches, transaction_ended_error};
 use super::catalog::CatalogView;
-use super::leaderless::{Leaderless, LeaderlessAccess};
+use super::leaderless::{LeaderlessAccess, LeaderlessState};
 use super::snapshots::Snapshots;
 use super::usage::Usage;
 use crate::context::NodeContext;
-use crate::route::{self, Route, no_fragment};
+use crate::route::{self, Route, missing_fragment_error};
 use crate::sites::OpenSite;
 use atoll_model::{FragmentId, Result, Row, SiteEngine, SiteId, Table, Value};
-use atoll_ports::cluster::{FragmentRef, Version};
+use atoll_ports::cluster::{FragmentRef, FragmentVersion};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ReadConsistency, Replica, ScanRequest, Site};
@@ -31,7 +31,7 @@ pub(super) struct Reader<'a> {
     pub(super) node: &'a NodeContext,
     pub(super) options: &'a BranchOptions,
     pub(super) choices: &'a ReplicaChoices,
-    pub(super) leaderless_state: &'a Mutex<Leaderless>,
+    pub(super) leaderless_state: &'a Mutex<LeaderlessState>,
     pub(super) catalog: CatalogView<'a>,
     pub(super) branches: Branches<'a>,
     pub(super) snapshots: Snapshots<'a>,
@@ -46,7 +46,7 @@ impl Reader<'_> {
         let replica = self.replica_for_read(fragment)?;
         let branch = self.snapshots.branch_for_read(replica.site).await?;
         self.catalog.check_serves(&fragment.table, fragment.at, replica.site)?;
-        self.branches.noting_loss(replica.site, branch.get(&replica, key).await)
+        self.branches.detect_site_failure(replica.site, branch.get(&replica, key).await)
     }
 
     pub(super) async fn get_alone(
@@ -58,10 +58,11 @@ impl Reader<'_> {
         self.record_read(fragment);
         // Versions of recorded reads refer to the transaction's snapshot, except in external databases.
         let may_be_outside = !self.usage.is_recording() || self.node.role.term.is_none();
-        if may_be_outside && let Some((site, replica)) = self.site_to_read(fragment)? {
+        if may_be_outside && let Some((site, replica)) = self.site_for_direct_read(fragment)? {
             self.node.meters.count_key(&fragment.table, fragment.at, key);
-            let row =
-                self.branches.noting_loss(replica.site, self.read_committed(&*site, &replica, key, wanted).await)?;
+            let row = self
+                .branches
+                .detect_site_failure(replica.site, self.read_committed(&*site, &replica, key, wanted).await)?;
             self.catalog.check_serves(&fragment.table, fragment.at, replica.site)?;
             return Ok(row);
         }
@@ -69,9 +70,9 @@ impl Reader<'_> {
     }
 
     /// Chooses the replica of a fragment to read. The choice is stable within a statement.
-    pub(super) fn choose(&self, table: &Table, at: usize) -> Option<SiteId> {
+    pub(super) fn choose_replica(&self, table: &Table, at: usize) -> Option<SiteId> {
         if table.leaderless().is_some() {
-            return self.leaderless.working_copy(table, at);
+            return self.leaderless.working_site(table, at);
         }
         let (fragment, reads) = (table.fragments.get(at)?, Route::of(table, at)?.reads);
         if let [only] = reads {
@@ -83,38 +84,39 @@ impl Reader<'_> {
         }
         let serving = self.node.sites.reachable(reads);
         // Prefer a site that the statement already reads from, so that joins can be pushed down.
-        let beside = serving.iter().find(|site| choices.iter().any(|(_, chosen)| chosen == *site)).copied();
+        let co_located = serving.iter().find(|site| choices.iter().any(|(_, chosen)| chosen == *site)).copied();
         // Versions are not comparable across replicas, so always use the same replica when reads are recorded.
         let notes = self.usage.is_recording();
         let same = || serving.get(fragment.id.0 as usize % serving.len().max(1)).copied().filter(|_| notes);
-        let site = beside.or_else(same).or_else(|| self.node.sites.balanced(table, &serving))?;
+        let site = co_located.or_else(same).or_else(|| self.node.sites.balance_read(table, &serving))?;
         choices.push((fragment.id, site));
         Some(site)
     }
 
     fn replica_for_read(&self, fragment: &FragmentRef) -> Result<Replica> {
-        let site =
-            self.choose(&fragment.table, fragment.at).ok_or_else(|| no_fragment(&fragment.table, fragment.at))?;
+        let site = self
+            .choose_replica(&fragment.table, fragment.at)
+            .ok_or_else(|| missing_fragment_error(&fragment.table, fragment.at))?;
         route::replica(&fragment.table, fragment.at, site)
     }
 
-    pub(super) fn scan_copy(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)> {
+    pub(super) fn scan_replica(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)> {
         self.record_read(fragment);
         self.node.meters.count_scan(&fragment.table, fragment.at, Some(&request));
         let replica = self.replica_for_read(fragment)?;
         let site = replica.site;
         let open = self.node.sites.get(site)?;
         let (table, at) = (fragment.table.clone(), fragment.at);
-        let serves = move |catalog: &CatalogView<'_>| catalog.check_serves(&table, at, site);
-        let batches = self.read_at(&open, serves, move |branch| branch.scan(&replica, request))?;
+        let check_serves = move |catalog: &CatalogView<'_>| catalog.check_serves(&table, at, site);
+        let batches = self.read_at(&open, check_serves, move |branch| branch.scan(&replica, request))?;
         if fragment.table.fragments[fragment.at].replicas.len() == 1 && open.site.engine() != SiteEngine::Quorum {
             return Ok((site, batches));
         }
-        Ok((site, self.followed(&open, batches)))
+        Ok((site, self.track_scan(&open, batches)))
     }
 
     /// Runs a query that is pushed down to a site.
-    pub(super) fn query_copies(&self, site: SiteId, query: SiteQuery) -> Result<BatchStream> {
+    pub(super) fn query_replicas(&self, site: SiteId, query: SiteQuery) -> Result<BatchStream> {
         let open = self.node.sites.get(site)?;
         let read: Vec<(Arc<Table>, usize)> = query
             .sources
@@ -127,46 +129,46 @@ impl Reader<'_> {
             self.record_read(&FragmentRef { table: table.clone(), at: *at });
             self.node.meters.count_scan(table, *at, None);
         }
-        let serves = move |catalog: &CatalogView<'_>| {
+        let check_serves = move |catalog: &CatalogView<'_>| {
             read.iter().try_for_each(|(table, at)| catalog.check_serves(table, *at, site))
         };
-        let batches = self.read_at(&open, serves, move |branch| branch.query(query))?;
-        Ok(self.followed(&open, batches))
+        let batches = self.read_at(&open, check_serves, move |branch| branch.query(query))?;
+        Ok(self.track_scan(&open, batches))
     }
 
     /// Wraps a scan of a replicated fragment, so that it counts towards the site's load and a failure of the site is
     /// reported.
-    fn followed(&self, open: &OpenSite, batches: BatchStream) -> BatchStream {
-        let (this, site, reading) = (self.txn.clone(), open.site.id(), Reading::start(open.scans.clone()));
-        let told = move |batch: Result<_>| {
+    fn track_scan(&self, open: &OpenSite, batches: BatchStream) -> BatchStream {
+        let (this, site, reading) = (self.txn.clone(), open.site.id(), ScanGuard::start(open.scans.clone()));
+        let report_failure = move |batch: Result<_>| {
             let _ = &reading;
             if batch.is_err()
                 && let Some(txn) = this.upgrade()
             {
-                txn.branches().noting_loss(site, batch)
+                txn.branches().detect_site_failure(site, batch)
             } else {
                 batch
             }
         };
-        batches.map(told).boxed()
+        batches.map(report_failure).boxed()
     }
 
     /// Runs a read on a site's branch, which is opened if this is the first access to the participant.
     fn read_at(
         &self,
         open: &OpenSite,
-        serves: impl FnOnce(&CatalogView<'_>) -> Result<()> + Send + 'static,
+        check_serves: impl FnOnce(&CatalogView<'_>) -> Result<()> + Send + 'static,
         read: impl FnOnce(&dyn Branch) -> Result<BatchStream> + Send + 'static,
     ) -> Result<BatchStream> {
         let may_read = self.leaderless_state.lock().may_read();
         if let Some(branch) = self.snapshots.ready_branch(open.site.participant())?.filter(|_| may_read) {
-            serves(&self.catalog)?;
+            check_serves(&self.catalog)?;
             return read(&*branch);
         }
-        let (this, site) = (self.txn.upgrade().ok_or_else(ended)?, open.site.id());
+        let (this, site) = (self.txn.upgrade().ok_or_else(transaction_ended_error)?, open.site.id());
         let opened = async move {
             let branch = this.snapshots().branch_for_read(site).await?;
-            serves(&this.catalog_view())?;
+            check_serves(&this.catalog_view())?;
             read(&*branch)
         };
         Ok(stream::once(opened).try_flatten().boxed())
@@ -175,8 +177,8 @@ impl Reader<'_> {
     /// Returns the site from which a row can be read outside the transaction with the same result. That holds in
     /// `ReadCommitted` if the transaction has no locks or writes there. The home participant is excluded, because a
     /// branch there is cheap.
-    fn site_to_read(&self, fragment: &FragmentRef) -> Result<Option<(Arc<dyn Site>, Replica)>> {
-        if self.node.coordinator.is_alone() || self.options.isolation != Isolation::ReadCommitted {
+    fn site_for_direct_read(&self, fragment: &FragmentRef) -> Result<Option<(Arc<dyn Site>, Replica)>> {
+        if self.node.coordinator.has_single_participant() || self.options.isolation != Isolation::ReadCommitted {
             return Ok(None);
         }
         let replica = self.replica_for_read(fragment)?;
@@ -199,57 +201,57 @@ impl Reader<'_> {
         wanted: &[usize],
     ) -> Result<Option<Row>> {
         self.leaderless.catch_up(false).await?;
-        if self.node.coordinator.guards_reads(self.options) {
-            self.node.coordinator.clear(site.participant()).await?;
+        if self.node.coordinator.needs_consistent_reads(self.options) {
+            self.node.coordinator.wait_for_acknowledged_commits(site.participant()).await?;
         }
         site.read(replica, key, wanted).await
     }
 
     /// Records that the statement reads a fragment.
     fn record_read(&self, fragment: &FragmentRef) {
-        if let Some(site) = self.choose(&fragment.table, fragment.at) {
-            self.usage.uses(fragment.table.fragments[fragment.at].id, site, false);
+        if let Some(site) = self.choose_replica(&fragment.table, fragment.at) {
+            self.usage.record_access(fragment.table.fragments[fragment.at].id, site, false);
         }
         self.usage.record_fragment(fragment);
     }
 
-    pub(super) async fn versions_of(&self, fragments: &[FragmentRef]) -> Result<Option<Vec<Version>>> {
+    pub(super) async fn versions_of(&self, fragments: &[FragmentRef]) -> Result<Option<Vec<FragmentVersion>>> {
         for fragment in fragments {
-            if let Some(site) = self.choose(&fragment.table, fragment.at) {
+            if let Some(site) = self.choose_replica(&fragment.table, fragment.at) {
                 self.snapshots.announce(site);
             }
         }
         Ok(try_join_all(fragments.iter().map(|fragment| self.version_of(fragment))).await?.into_iter().collect())
     }
 
-    async fn version_of(&self, fragment: &FragmentRef) -> Result<Option<Version>> {
+    async fn version_of(&self, fragment: &FragmentRef) -> Result<Option<FragmentVersion>> {
         let replica = self.replica_for_read(fragment)?;
         let site = replica.site;
         let number = if self.node.sites.get(site)?.site.engine() == SiteEngine::Embedded {
             let branch = self.snapshots.branch_for_read(site).await?;
             self.catalog.check_serves(&fragment.table, fragment.at, site)?;
-            self.branches.noting_loss(site, branch.version(&replica).await)?
+            self.branches.detect_site_failure(site, branch.version(&replica).await)?
         } else if self.node.role.term.is_none() {
             self.usage.external_version(replica.fragment)
         } else {
             // Other nodes also write to this database, so its version is unknown.
             None
         };
-        Ok(number.map(|number| Version { site, number }))
+        Ok(number.map(|number| FragmentVersion { site, number }))
     }
 }
 
 /// Counts a scan as in progress until its stream is dropped.
-struct Reading(Arc<AtomicUsize>);
+struct ScanGuard(Arc<AtomicUsize>);
 
-impl Reading {
+impl ScanGuard {
     fn start(scans: Arc<AtomicUsize>) -> Self {
         scans.fetch_add(1, Ordering::Relaxed);
-        Reading(scans)
+        ScanGuard(scans)
     }
 }
 
-impl Drop for Reading {
+impl Drop for ScanGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

@@ -6,7 +6,7 @@ use super::branches::Branches;
 use super::leaderless::LeaderlessAccess;
 use super::placement::Placement;
 use crate::context::NodeContext;
-use crate::route::{self, no_fragment};
+use crate::route::{self, missing_fragment_error};
 use atoll_model::{IndexId, Result, Row, Table, Value};
 use atoll_ports::site::{LockMode, LockWait, LockedRow, Replica};
 use std::sync::Arc;
@@ -31,20 +31,20 @@ impl RowLocker<'_> {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
         let replicas = self.leaderless.working_route(table, at).await?.locks;
-        let first = route::replica(table, at, *replicas.first().ok_or_else(|| no_fragment(table, at))?)?;
+        let first = route::replica(table, at, *replicas.first().ok_or_else(|| missing_fragment_error(table, at))?)?;
         let locked = self.branches.branch_at(first.site).await?.lock(&first, keys, mode, wait).await;
-        let mut locked = self.branches.noting_loss(first.site, locked)?;
+        let mut locked = self.branches.detect_site_failure(first.site, locked)?;
         if replicas.len() > 1 {
-            let mut asked = vec![self.node.sites.participant(first.site)?];
+            let mut locked_at = vec![self.node.sites.participant(first.site)?];
             for site in &replicas[1..] {
                 let participant = self.node.sites.participant(*site)?;
-                if !asked.contains(&participant) {
-                    asked.push(participant);
+                if !locked_at.contains(&participant) {
+                    locked_at.push(participant);
                     let replica = route::replica(table, at, *site)?;
                     let here = self.branches.branch_at(*site).await?.lock(&replica, keys, mode, wait).await;
                     // Combine the results. The statement may have read any replica, and each reports only changes since
                     // its own snapshot.
-                    for (row, here) in locked.iter_mut().zip(self.branches.noting_loss(*site, here)?) {
+                    for (row, here) in locked.iter_mut().zip(self.branches.detect_site_failure(*site, here)?) {
                         row.locked &= here.locked;
                         row.changed |= here.changed;
                     }
@@ -56,8 +56,13 @@ impl RowLocker<'_> {
 
     /// Returns the replica that holds this transaction's locks and unique entries for a fragment.
     async fn working_replica(&self, table: &Arc<Table>, at: usize) -> Result<Replica> {
-        let site =
-            self.leaderless.working_route(table, at).await?.locks.first().ok_or_else(|| no_fragment(table, at))?;
+        let site = self
+            .leaderless
+            .working_route(table, at)
+            .await?
+            .locks
+            .first()
+            .ok_or_else(|| missing_fragment_error(table, at))?;
         route::replica(table, at, *site)
     }
 
@@ -71,7 +76,7 @@ impl RowLocker<'_> {
             let replica = self.working_replica(table, at).await?;
             let branch = self.branches.branch_at(replica.site).await?;
             let finding = branch.find_unique(&replica, index, values, LockMode::Exclusive);
-            if let Some(row) = self.node.deadlocks().watched(self.id, finding).await? {
+            if let Some(row) = self.node.deadlocks().with_deadlock_detection(self.id, finding).await? {
                 return Ok(Some((at, row)));
             }
         }

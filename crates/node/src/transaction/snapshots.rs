@@ -16,7 +16,7 @@
 use super::branches::{BranchSet, Branches};
 use super::leaderless::LeaderlessAccess;
 use crate::context::NodeContext;
-use crate::coordinator::{Moment, torn};
+use crate::coordinator::{LedgerTime, torn_read_error};
 use atoll_model::{Result, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId};
 use futures::future::try_join_all;
@@ -25,38 +25,38 @@ use std::sync::Arc;
 
 /// The state of the current snapshots, which are per statement or per transaction.
 #[derive(Default)]
-pub(super) struct View {
+pub(super) struct SnapshotSet {
     /// Participants from which the statement will read.
     announced: Vec<ParticipantId>,
     /// Participants whose snapshots are taken and mutually consistent.
     opened: Vec<ParticipantId>,
     /// A time before any of the snapshots was taken.
-    since: Option<Moment>,
+    since: Option<LedgerTime>,
 }
 
 /// The snapshots that a transaction has opened or is opening.
 #[derive(Default)]
 pub(super) struct SnapshotState {
-    pub(super) view: Mutex<View>,
+    pub(super) view: Mutex<SnapshotSet>,
     /// Held while snapshots are opened, so that concurrent scans open them only once.
     opening: tokio::sync::Mutex<()>,
 }
 
-impl View {
+impl SnapshotSet {
     /// Resets the state for a statement that takes its own snapshots.
-    pub(super) fn renew(&mut self, now: Moment) {
+    pub(super) fn renew(&mut self, now: LedgerTime) {
         self.announced.clear();
         self.opened.clear();
         self.since = Some(now);
     }
 
     /// Returns true if the statement was planned to read from exactly one participant.
-    pub(super) fn is_of_one(&self) -> bool {
+    pub(super) fn has_single_participant(&self) -> bool {
         self.announced.len() == 1
     }
 
     /// Records the start time before the first snapshot is taken.
-    pub(super) fn begin(&mut self, now: impl FnOnce() -> Moment) {
+    pub(super) fn begin(&mut self, now: impl FnOnce() -> LedgerTime) {
         if self.since.is_none() {
             self.since = Some(now());
         }
@@ -76,7 +76,7 @@ pub(crate) struct Snapshots<'a> {
 impl Snapshots<'_> {
     /// Records that the statement will read from `site`.
     pub(crate) fn announce(&self, site: SiteId) {
-        if self.node.coordinator.guards_reads(self.options)
+        if self.node.coordinator.needs_consistent_reads(self.options)
             && let Ok(participant) = self.node.sites.participant(site)
         {
             let mut view = self.snapshot_state.view.lock();
@@ -88,7 +88,7 @@ impl Snapshots<'_> {
 
     /// Returns a participant's branch if it is open and its snapshot is ready for reading.
     pub(super) fn ready_branch(&self, participant: ParticipantId) -> Result<Option<Arc<dyn Branch>>> {
-        if self.node.coordinator.guards_reads(self.options)
+        if self.node.coordinator.needs_consistent_reads(self.options)
             && !self.snapshot_state.view.lock().opened.contains(&participant)
         {
             return Ok(None);
@@ -99,14 +99,14 @@ impl Snapshots<'_> {
     /// Returns the branch for reading from a site, with a snapshot that is consistent with the others.
     pub(crate) async fn branch_for_read(&self, site: SiteId) -> Result<Arc<dyn Branch>> {
         self.leaderless.catch_up(true).await?;
-        if !self.node.coordinator.guards_reads(self.options) {
-            return self.branches.branch_as_it_is(site).await;
+        if !self.node.coordinator.needs_consistent_reads(self.options) {
+            return self.branches.branch_without_waiting(site).await;
         }
         let participant = self.node.sites.participant(site)?;
         if let Some(branch) = self.ready_branch(participant)? {
             return Ok(branch);
         }
-        let _turn = self.snapshot_state.opening.lock().await;
+        let _guard = self.snapshot_state.opening.lock().await;
         if let Some(branch) = self.ready_branch(participant)? {
             return Ok(branch);
         }
@@ -129,12 +129,12 @@ impl Snapshots<'_> {
         if !wanted.contains(&participant) {
             wanted.push(participant);
         }
-        self.snapshot_state.view.lock().begin(|| coordinator.moment());
+        self.snapshot_state.view.lock().begin(|| coordinator.ledger_time());
         for p in &wanted {
-            self.branches.clear(*p).await?;
+            self.branches.wait_for_acknowledged_commits(*p).await?;
         }
-        if wanted.len() > 1 && !coordinator.opens_at_once(&wanted, self.take_snapshots(&wanted, 1)).await? {
-            coordinator.open(wanted.clone(), |attempt| self.take_snapshots(&wanted, attempt + 1)).await?;
+        if wanted.len() > 1 && !coordinator.try_open_snapshots(&wanted, self.take_snapshots(&wanted, 1)).await? {
+            coordinator.open_snapshots(wanted.clone(), |attempt| self.take_snapshots(&wanted, attempt + 1)).await?;
         }
         self.snapshot_state.view.lock().opened = wanted;
         Ok(())
@@ -151,7 +151,7 @@ impl Snapshots<'_> {
     async fn take_snapshot(&self, participant: ParticipantId, attempt: u32) -> Result<()> {
         let per_statement = self.options.isolation == Isolation::ReadCommitted;
         if attempt > 1 && !per_statement {
-            self.branches.give_up_branch(participant);
+            self.branches.discard_branch(participant);
         }
         let branch = self.branches.branch_at(self.branches.site_of(participant)?).await?;
         if per_statement {
@@ -162,7 +162,7 @@ impl Snapshots<'_> {
 
     /// Adds a participant to those that were already read.
     async fn open_later(&self, participant: ParticipantId, site: SiteId) -> Result<()> {
-        self.branches.clear(participant).await?;
+        self.branches.wait_for_acknowledged_commits(participant).await?;
         self.branches.branch_at(site).await?.take_snapshot().await?;
         let (others, since) = {
             let view = self.snapshot_state.view.lock();
@@ -172,12 +172,12 @@ impl Snapshots<'_> {
             };
             (others, view.since)
         };
-        let fits = match since {
-            Some(since) => self.node.coordinator.fits(&others, participant, since).await,
+        let is_consistent = match since {
+            Some(since) => self.node.coordinator.is_consistent(&others, participant, since).await,
             None => false,
         };
-        if !fits {
-            return Err(torn());
+        if !is_consistent {
+            return Err(torn_read_error());
         }
         self.snapshot_state.view.lock().opened.push(participant);
         Ok(())

@@ -4,7 +4,7 @@
 
 use super::branches::{BranchSet, Branches};
 use super::catalog::CatalogState;
-use super::leaderless::Leaderless;
+use super::leaderless::LeaderlessState;
 use super::reader::ReplicaChoices;
 use super::snapshots::SnapshotState;
 use super::usage::Usage;
@@ -21,7 +21,7 @@ pub(super) struct Statements<'a> {
     pub(super) branch_set: &'a BranchSet,
     pub(super) snapshot_state: &'a SnapshotState,
     pub(super) choices: &'a ReplicaChoices,
-    pub(super) leaderless_state: &'a Mutex<Leaderless>,
+    pub(super) leaderless_state: &'a Mutex<LeaderlessState>,
     pub(super) branches: Branches<'a>,
     pub(super) usage: Usage<'a>,
 }
@@ -36,19 +36,19 @@ impl Statements<'_> {
             // must see the latest commits.
             self.branches.leave_followers();
         }
-        let guards_reads = coordinator.guards_reads(self.options);
+        let guards_reads = coordinator.needs_consistent_reads(self.options);
         if guards_reads {
             for (participant, _) in self.branch_set.all() {
-                self.branches.clear(participant).await?;
+                self.branches.wait_for_acknowledged_commits(participant).await?;
             }
         }
         let latest = self.node.catalog.current.load_full();
         self.usage.begin_statement();
         self.choices.lock().clear();
         if is_read_committed {
-            self.leaderless_state.lock().renew();
+            self.leaderless_state.lock().begin_statement();
             if guards_reads {
-                self.snapshot_state.view.lock().renew(coordinator.moment());
+                self.snapshot_state.view.lock().renew(coordinator.ledger_time());
             }
             let mut catalog = self.catalog_state.lock();
             if catalog.ddl.is_none() {

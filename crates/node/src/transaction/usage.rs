@@ -4,7 +4,7 @@
 
 use crate::context::NodeContext;
 use atoll_model::{Fragment, FragmentId, Outcome, Result, SiteEngine, SiteId};
-use atoll_ports::cluster::{FragmentRef, Use};
+use atoll_ports::cluster::{FragmentRef, ReplicaAccess};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 #[derive(Default)]
 pub(super) struct UsageLog {
     /// The replicas that the current statement has used, in ascending order.
-    uses: Mutex<Vec<Use>>,
+    record_access: Mutex<Vec<ReplicaAccess>>,
     /// True if reads are recorded for the result cache.
     is_recording: AtomicBool,
     /// The fragments that the current statement has read while recording.
@@ -34,7 +34,7 @@ pub(super) struct Usage<'a> {
 impl Usage<'_> {
     pub(super) fn begin_statement(&self) {
         self.usage_log.is_recording.store(false, Ordering::Relaxed);
-        self.usage_log.uses.lock().clear();
+        self.usage_log.record_access.lock().clear();
         self.usage_log.since.store(self.node.changes.now(), Ordering::SeqCst);
     }
 
@@ -62,8 +62,8 @@ impl Usage<'_> {
         self.usage_log.reads.lock().clone()
     }
 
-    pub(super) fn take_used_replicas(&self) -> Vec<Use> {
-        std::mem::take(&mut self.usage_log.uses.lock())
+    pub(super) fn take_used_replicas(&self) -> Vec<ReplicaAccess> {
+        std::mem::take(&mut self.usage_log.record_access.lock())
     }
 
     /// Returns the version of a fragment in an external database that the statement sees, if it is known.
@@ -78,15 +78,15 @@ impl Usage<'_> {
         }
     }
 
-    pub(super) fn uses(&self, fragment: FragmentId, site: SiteId, writes: bool) {
-        let (new, mut uses) = (Use { fragment, site, writes }, self.usage_log.uses.lock());
+    pub(super) fn record_access(&self, fragment: FragmentId, site: SiteId, writes: bool) {
+        let (new, mut uses) = (ReplicaAccess { fragment, site, writes }, self.usage_log.record_access.lock());
         if let Err(at) = uses.binary_search(&new) {
             uses.insert(at, new);
         }
     }
 
     /// Handles an unknown commit outcome by leaving the written fragments without a version permanently.
-    pub(super) fn settled<T>(&self, outcome: &Result<T>) {
+    pub(super) fn handle_unknown_outcome<T>(&self, outcome: &Result<T>) {
         if outcome.as_ref().is_err_and(|error| error.outcome() == Outcome::Indeterminate) {
             self.usage_log.changing.lock().clear();
         }
@@ -94,9 +94,13 @@ impl Usage<'_> {
 
     /// Records that the transaction is about to write to a fragment. Writes to external databases are tracked for
     /// fragment versions.
-    pub(super) fn changes(&self, fragment: &Fragment) {
-        fragment.replicas.iter().chain(fragment.joining.keys()).for_each(|site| self.uses(fragment.id, *site, true));
-        if self.node.coordinator.is_alone() || self.node.role.term.is_some() {
+    pub(super) fn record_write(&self, fragment: &Fragment) {
+        fragment
+            .replicas
+            .iter()
+            .chain(fragment.joining.keys())
+            .for_each(|site| self.record_access(fragment.id, *site, true));
+        if self.node.coordinator.has_single_participant() || self.node.role.term.is_some() {
             return;
         }
         let is_database =

@@ -10,20 +10,20 @@ use std::sync::Arc;
 
 /// A branch whose snapshot has been taken.
 #[derive(Clone)]
-pub(super) struct Open {
+pub(super) struct SnapshotBranch {
     pub(super) branch: Arc<dyn Branch>,
     /// The savepoint to roll back to after an error.
     mark: u64,
 }
 
-impl Open {
+impl SnapshotBranch {
     pub(super) fn of(branch: Arc<dyn Branch>) -> Self {
-        Open { mark: branch.savepoint(), branch }
+        SnapshotBranch { mark: branch.savepoint(), branch }
     }
 }
 
 /// Identifies a replica by fragment and site.
-pub(super) struct Copy {
+pub(super) struct CheckedReplica {
     pub(super) replica: Replica,
     /// The name of the site.
     pub(super) site: String,
@@ -32,13 +32,13 @@ pub(super) struct Copy {
     mark: u64,
 }
 
-impl Copy {
-    pub(super) fn new(replica: Replica, site: String, fragment: String, open: Open) -> Self {
-        Copy { replica, site, fragment, branch: open.branch, mark: open.mark }
+impl CheckedReplica {
+    pub(super) fn new(replica: Replica, site: String, fragment: String, open: SnapshotBranch) -> Self {
+        CheckedReplica { replica, site, fragment, branch: open.branch, mark: open.mark }
     }
 
     /// Runs a step, and rolls back to the savepoint if it fails.
-    pub(super) async fn tried<T>(&self, step: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(super) async fn run_step<T>(&self, step: impl Future<Output = Result<T>>) -> Result<T> {
         let outcome = step.await;
         if outcome.is_err() {
             self.branch.rollback_to(self.mark);
@@ -48,7 +48,7 @@ impl Copy {
 }
 
 /// Formats an error and its detail as one line.
-pub(super) fn told(error: &Error) -> String {
+pub(super) fn error_line(error: &Error) -> String {
     match error.detail_text() {
         Some(detail) => format!("{}: {detail}", error.message()),
         None => error.message().to_owned(),

@@ -8,7 +8,7 @@
 //! checked during the scan. Memory holds one batch per replica, and the bounds of [`FANOUT`] ranges per level of
 //! splitting.
 
-use super::copy::Copy;
+use super::copy::CheckedReplica;
 use crate::rows;
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::digest::{Digest, whole_rows, write_canonical};
@@ -21,10 +21,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 
 /// Maximum number of rows in a range that is compared row by row without further splitting.
-const LEAF: u64 = 2000;
+const LEAF_ROWS: u64 = 2000;
 
 /// Number of parts into which a range is split.
-const PARTS: u64 = 64;
+const FANOUT: u64 = 64;
 
 /// Number of example keys retained for each kind of difference.
 const MAX_KEYS: usize = 5;
@@ -62,29 +62,29 @@ pub(super) struct Differences {
 }
 
 /// An error from reading a replica.
-pub(super) struct Failed<'c> {
-    pub(super) at: &'c Copy,
+pub(super) struct ReadFailure<'c> {
+    pub(super) at: &'c CheckedReplica,
     pub(super) error: Error,
 }
 
 /// Compares a replica with the reference, given the digests of both.
 pub(super) async fn differences<'c>(
-    reference: &'c Copy,
-    copy: &'c Copy,
+    reference: &'c CheckedReplica,
+    copy: &'c CheckedReplica,
     digests: [Digest; 2],
-) -> Result<Differences, Failed<'c>> {
+) -> Result<Differences, ReadFailure<'c>> {
     let table = &reference.replica.table;
     let (mut found, key) = (Differences::default(), table.key_positions());
     if key.iter().any(|at| matches!(table.columns[*at].ty, SqlType::Json | SqlType::Jsonb | SqlType::Array(_))) {
         found.is_unordered = true;
         return Ok(found);
     }
-    let pair = Pair { reference, copy, key };
+    let pair = ReplicaPair { reference, copy, key };
     // Ranges are pushed in reverse, so that keys are visited in order.
-    let mut waiting = vec![(KeyRange::ALL, digests)];
-    while let Some((range, digests)) = waiting.pop() {
-        let most = fuller(digests);
-        if most <= LEAF {
+    let mut stack = vec![(KeyRange::ALL, digests)];
+    while let Some((range, digests)) = stack.pop() {
+        let row_count = max_rows(digests);
+        if row_count <= LEAF_ROWS {
             pair.match_rows(&range, &mut found).await?;
             continue;
         }
@@ -99,9 +99,9 @@ pub(super) async fn differences<'c>(
             }
         }
         // NULL or duplicate keys, written outside Atoll, belong to no part or produce a part that is no smaller.
-        let is_split = sum == digests && differing.iter().all(|(_, digests)| fuller(*digests) < most);
+        let is_split = sum == digests && differing.iter().all(|(_, digests)| max_rows(*digests) < row_count);
         if is_split && differing.len() * 2 <= count {
-            waiting.extend(differing.into_iter().rev());
+            stack.extend(differing.into_iter().rev());
         } else {
             pair.match_rows(&range, &mut found).await?;
         }
@@ -109,32 +109,32 @@ pub(super) async fn differences<'c>(
     Ok(found)
 }
 
-fn fuller(digests: [Digest; 2]) -> u64 {
+fn max_rows(digests: [Digest; 2]) -> u64 {
     digests[0].rows.max(digests[1].rows)
 }
 
-async fn digest<'c>(at: &'c Copy, range: &KeyRange) -> Result<Digest, Failed<'c>> {
-    at.tried(at.branch.digest(&at.replica, range)).await.map_err(|error| Failed { at, error })
+async fn digest<'c>(at: &'c CheckedReplica, range: &KeyRange) -> Result<Digest, ReadFailure<'c>> {
+    at.run_step(at.branch.digest(&at.replica, range)).await.map_err(|error| ReadFailure { at, error })
 }
 
 /// Two replicas under comparison.
-struct Pair<'c> {
-    reference: &'c Copy,
-    copy: &'c Copy,
+struct ReplicaPair<'c> {
+    reference: &'c CheckedReplica,
+    copy: &'c CheckedReplica,
     key: Vec<usize>,
 }
 
-impl<'c> Pair<'c> {
-    async fn digests(&self, range: &KeyRange) -> Result<[Digest; 2], Failed<'c>> {
-        let (ours, theirs) = future::join(digest(self.reference, range), digest(self.copy, range)).await;
-        Ok([ours?, theirs?])
+impl<'c> ReplicaPair<'c> {
+    async fn digests(&self, range: &KeyRange) -> Result<[Digest; 2], ReadFailure<'c>> {
+        let (in_reference, in_replica) = future::join(digest(self.reference, range), digest(self.copy, range)).await;
+        Ok([in_reference?, in_replica?])
     }
 
     /// Splits a range into parts with about equal numbers of rows in the larger replica.
-    async fn split(&self, range: &KeyRange, digests: [Digest; 2]) -> Result<Vec<KeyRange>, Failed<'c>> {
+    async fn split(&self, range: &KeyRange, digests: [Digest; 2]) -> Result<Vec<KeyRange>, ReadFailure<'c>> {
         let at = if digests[0].rows >= digests[1].rows { self.reference } else { self.copy };
-        let bounds = at.tried(self.bounds(at, range, fuller(digests).div_ceil(PARTS))).await;
-        let bounds = bounds.map_err(|error| Failed { at, error })?;
+        let bounds = at.run_step(self.bounds(at, range, max_rows(digests).div_ceil(FANOUT))).await;
+        let bounds = bounds.map_err(|error| ReadFailure { at, error })?;
         let mut parts = vec![];
         let mut lower = range.lower.clone();
         for bound in bounds {
@@ -146,7 +146,7 @@ impl<'c> Pair<'c> {
     }
 
     /// Returns every `step`-th key of a range, without duplicates.
-    async fn bounds(&self, at: &Copy, range: &KeyRange, step: u64) -> Result<Vec<Vec<Value>>> {
+    async fn bounds(&self, at: &CheckedReplica, range: &KeyRange, step: u64) -> Result<Vec<Vec<Value>>> {
         let request = ScanRequest { columns: self.key.clone(), ..whole_rows(&at.replica, range) };
         let mut batches = at.branch.scan(&at.replica, request)?;
         let types = self.key.iter().map(|at_key| &at.replica.table.columns[*at_key].ty);
@@ -168,10 +168,10 @@ impl<'c> Pair<'c> {
     }
 
     /// Reads a range from both replicas and matches the rows by key.
-    async fn match_rows(&self, range: &KeyRange, found: &mut Differences) -> Result<(), Failed<'c>> {
-        let mut ours = Rows::of(self.reference, range, &self.key)?;
-        let mut theirs = Rows::of(self.copy, range, &self.key)?;
-        let (mut a, mut b) = (ours.next().await?, theirs.next().await?);
+    async fn match_rows(&self, range: &KeyRange, found: &mut Differences) -> Result<(), ReadFailure<'c>> {
+        let mut in_reference = RowCursor::of(self.reference, range, &self.key)?;
+        let mut in_replica = RowCursor::of(self.copy, range, &self.key)?;
+        let (mut a, mut b) = (in_reference.next().await?, in_replica.next().await?);
         loop {
             let order = match (&a, &b) {
                 (None, None) => return Ok(()),
@@ -186,16 +186,16 @@ impl<'c> Pair<'c> {
                 _ => {}
             }
             if order.is_le() {
-                a = ours.next().await?;
+                a = in_reference.next().await?;
             }
             if order.is_ge() {
-                b = theirs.next().await?;
+                b = in_replica.next().await?;
             }
         }
     }
 
     /// Records the columns in which two rows with the same key differ. Compares the canonical text that digests use.
-    fn match_values(&self, a: &Keyed, b: &Keyed, found: &mut Differences) {
+    fn match_values(&self, a: &KeyedRow, b: &KeyedRow, found: &mut Differences) {
         let columns = &self.reference.replica.table.columns;
         let text = |at: usize, value: &Value| {
             let mut text = vec![];
@@ -212,46 +212,46 @@ impl<'c> Pair<'c> {
 }
 
 /// A row with its key.
-struct Keyed {
+struct KeyedRow {
     key: Vec<Value>,
     row: Row,
 }
 
 /// Iterates over the rows of a replica in a key range.
-struct Rows<'c> {
-    at: &'c Copy,
+struct RowCursor<'c> {
+    at: &'c CheckedReplica,
     key: Vec<usize>,
     batches: BatchStream,
-    waiting: VecDeque<Row>,
+    buffer: VecDeque<Row>,
     last: Option<Vec<Value>>,
 }
 
-impl<'c> Rows<'c> {
-    fn of(at: &'c Copy, range: &KeyRange, key: &[usize]) -> Result<Self, Failed<'c>> {
+impl<'c> RowCursor<'c> {
+    fn of(at: &'c CheckedReplica, range: &KeyRange, key: &[usize]) -> Result<Self, ReadFailure<'c>> {
         let batches = at.branch.scan(&at.replica, whole_rows(&at.replica, range));
-        let batches = batches.map_err(|error| Failed { at, error })?;
-        Ok(Rows { at, key: key.to_vec(), batches, waiting: VecDeque::new(), last: None })
+        let batches = batches.map_err(|error| ReadFailure { at, error })?;
+        Ok(RowCursor { at, key: key.to_vec(), batches, buffer: VecDeque::new(), last: None })
     }
 
-    async fn next(&mut self) -> Result<Option<Keyed>, Failed<'c>> {
+    async fn next(&mut self) -> Result<Option<KeyedRow>, ReadFailure<'c>> {
         let at = self.at;
-        at.tried(self.read()).await.map_err(|error| Failed { at, error })
+        at.run_step(self.read()).await.map_err(|error| ReadFailure { at, error })
     }
 
-    async fn read(&mut self) -> Result<Option<Keyed>> {
-        while self.waiting.is_empty() {
+    async fn read(&mut self) -> Result<Option<KeyedRow>> {
+        while self.buffer.is_empty() {
             let Some(batch) = self.batches.try_next().await? else { return Ok(None) };
             let types: Vec<&SqlType> = self.at.replica.table.columns.iter().map(|c| &c.ty).collect();
-            self.waiting.extend(rows::of_batch(&batch, &types)?);
+            self.buffer.extend(rows::from_batch(&batch, &types)?);
         }
-        let Some(row) = self.waiting.pop_front() else { return Ok(None) };
+        let Some(row) = self.buffer.pop_front() else { return Ok(None) };
         let key: Vec<Value> = self.key.iter().map(|at| row[*at].clone()).collect();
         if self.last.as_ref().is_some_and(|last| compare(last, &key).is_gt()) {
             return Err(Error::new(ErrorKind::DataCorrupted, "rows were not returned in key order")
                 .hint("An index on the site may be corrupt."));
         }
         self.last = Some(key.clone());
-        Ok(Some(Keyed { key, row }))
+        Ok(Some(KeyedRow { key, row }))
     }
 }
 

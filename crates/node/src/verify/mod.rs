@@ -13,7 +13,7 @@ mod orphans;
 
 use crate::context::NodeContext;
 use crate::groups::is_uncompared;
-use crate::misplaced::{Parent, misplaced_at};
+use crate::misplaced::{ParentReplica, find_misplaced};
 use crate::route;
 use crate::rows::Describe;
 use crate::transaction::Txn;
@@ -21,29 +21,29 @@ use atoll_model::{Error, ErrorKind, FragmentBounds, Fragmentation, ParticipantId
 use atoll_ports::cluster::{TableLock, Transaction as _};
 use atoll_ports::digest::Digest;
 use atoll_ports::site::{BranchOptions, Isolation, KeyRange};
-use atoll_ports::verify::{Finding, FindingKind, Summary, Verified};
-use copy::{Copy, Open};
+use atoll_ports::verify::{Finding, FindingKind, Summary, VerifyEvent};
+use copy::{CheckedReplica, SnapshotBranch};
 use differences::differences;
 use differences::{Differences, Tally};
 use futures::future::join_all;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
-use orphans::Suspects;
+use orphans::OrphanCandidates;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Maximum number of attempts per table, if its definition changes or a site fails while snapshots are opened.
-const ATTEMPTS: u32 = 5;
+const MAX_ATTEMPTS: u32 = 5;
 
 /// Maximum number of characters shown of a key.
-const MAX_SHOWN: usize = 200;
+const MAX_KEY_CHARS: usize = 200;
 
 /// Verifies the given tables, or all tables if `None`.
-pub(crate) fn verify(node: Arc<NodeContext>, tables: Option<Vec<String>>) -> BoxStream<'static, Result<Verified>> {
+pub(crate) fn verify(node: Arc<NodeContext>, tables: Option<Vec<String>>) -> BoxStream<'static, Result<VerifyEvent>> {
     stream::once(begin(node, tables)).try_flatten().boxed()
 }
 
-async fn begin(node: Arc<NodeContext>, tables: Option<Vec<String>>) -> Result<BoxStream<'static, Result<Verified>>> {
+async fn begin(node: Arc<NodeContext>, tables: Option<Vec<String>>) -> Result<BoxStream<'static, Result<VerifyEvent>>> {
     let definitions = node.catalog.current.load_full();
     let is_named = tables.is_some();
     let names: BTreeSet<String> = match tables {
@@ -58,9 +58,9 @@ async fn begin(node: Arc<NodeContext>, tables: Option<Vec<String>>) -> Result<Bo
         }
     }
     let scope = is_named.then(|| participants.into_iter().map(|p| node.coordinator.name_of(p)).collect());
-    let suspects = Suspects::look(node.clone(), scope).await;
+    let suspects = OrphanCandidates::collect(node.clone(), scope).await;
     let tables = stream::iter(names).then(move |name| verify_table(node.clone(), name, is_named).boxed());
-    let found = tables.chain(stream::once(async move { Ok(suspects.left().await) }));
+    let found = tables.chain(stream::once(async move { Ok(suspects.confirm().await) }));
     Ok(found.map_ok(|found| stream::iter(found.into_iter().map(Ok))).try_flatten().boxed())
 }
 
@@ -68,7 +68,7 @@ fn undefined(name: &str) -> Error {
     Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist"))
 }
 
-async fn verify_table(node: Arc<NodeContext>, name: String, is_named: bool) -> Result<Vec<Verified>> {
+async fn verify_table(node: Arc<NodeContext>, name: String, is_named: bool) -> Result<Vec<VerifyEvent>> {
     let options = BranchOptions { isolation: Isolation::RepeatableRead, read_only: true, ..BranchOptions::default() };
     let mut attempt = 0;
     loop {
@@ -80,7 +80,7 @@ async fn verify_table(node: Arc<NodeContext>, name: String, is_named: bool) -> R
         match Verifier::begin(&txn, table).await {
             Ok(verifier) => return Ok(verifier.run().await),
             Err(e)
-                if attempt < ATTEMPTS
+                if attempt < MAX_ATTEMPTS
                     && matches!(e.kind(), ErrorKind::SerializationFailure | ErrorKind::SiteUnavailable) => {}
             Err(e) => return Err(e),
         }
@@ -93,7 +93,7 @@ struct Verifier<'t> {
     table: Arc<Table>,
     /// The parent table whose rows determine the placement of this table's rows.
     parent: Option<Arc<Table>>,
-    open: BTreeMap<ParticipantId, Open>,
+    open: BTreeMap<ParticipantId, SnapshotBranch>,
     /// Unreachable participants.
     down: BTreeMap<ParticipantId, Error>,
     findings: Vec<Finding>,
@@ -111,17 +111,17 @@ impl<'t> Verifier<'t> {
             txn.lock_table(held, TableLock::Write).await?;
         }
         // Replicas of a leaderless table are equal only when their clocks are.
-        txn.replica_sync().settle(&table, None).await?;
+        txn.replica_sync().converge_replicas(&table, None).await?;
         let mut sites: BTreeMap<ParticipantId, SiteId> = BTreeMap::new();
         for fragment in table.fragments.iter().chain(parent.iter().flat_map(|parent| &parent.fragments)) {
             for site in &fragment.replicas {
                 sites.entry(txn.node().sites.participant(*site)?).or_insert(*site);
             }
         }
-        let asked: Vec<_> = sites.iter().map(|(p, site)| reach(txn.node(), *p, *site).boxed()).collect();
+        let requests: Vec<_> = sites.iter().map(|(p, site)| check_reachable(txn.node(), *p, *site).boxed()).collect();
         let (mut down, mut up) = (BTreeMap::new(), vec![]);
-        for (participant, answer) in sites.keys().copied().zip(join_all(asked).await) {
-            match answer {
+        for (participant, response) in sites.keys().copied().zip(join_all(requests).await) {
+            match response {
                 Ok(()) => up.push(participant),
                 Err(error) => {
                     down.insert(participant, error);
@@ -132,22 +132,22 @@ impl<'t> Verifier<'t> {
         up.iter().for_each(|(_, site)| txn.snapshots().announce(*site));
         let mut open = BTreeMap::new();
         for (participant, site) in up {
-            open.insert(participant, Open::of(txn.snapshots().branch_for_read(site).await?));
+            open.insert(participant, SnapshotBranch::of(txn.snapshots().branch_for_read(site).await?));
         }
         let summary =
             Summary { table: table.name.clone(), fragments: table.fragments.len() as u64, ..Summary::default() };
         Ok(Verifier { txn, table, parent, open, down, findings: vec![], summary })
     }
 
-    async fn run(mut self) -> Vec<Verified> {
+    async fn run(mut self) -> Vec<VerifyEvent> {
         for at in 0..self.table.fragments.len() {
             let mut copies = vec![];
-            for copy in self.copies(at) {
-                if self.look_at(&copy, at).await {
+            for copy in self.reachable_replicas(at) {
+                if self.check_replica(&copy, at).await {
                     copies.push(copy);
                 }
             }
-            self.summary.copies += copies.len() as u64;
+            self.summary.replicas += copies.len() as u64;
             for copy in &copies {
                 self.count_members(copy, copies.len() > 1).await;
             }
@@ -156,13 +156,13 @@ impl<'t> Verifier<'t> {
             }
         }
         self.summary.findings = self.findings.len() as u64;
-        self.findings.into_iter().map(Verified::Finding).chain([Verified::Table(self.summary)]).collect()
+        self.findings.into_iter().map(VerifyEvent::Finding).chain([VerifyEvent::Table(self.summary)]).collect()
     }
 
     /// Adds the members that a replica group compared in [`Verifier::check_replica`] to the summary, each with the
     /// leader's row count. `is_compared` is true if the comparison with the fragment's other replicas already counts
     /// the leader's rows.
-    async fn count_members(&mut self, copy: &Copy, is_compared: bool) {
+    async fn count_members(&mut self, copy: &CheckedReplica, is_compared: bool) {
         let catalog = self.txn.catalog();
         let is_about_copy =
             |finding: &&Finding| finding.site == copy.site && finding.fragment.as_ref() == Some(&copy.fragment);
@@ -170,31 +170,33 @@ impl<'t> Verifier<'t> {
             let name = catalog.site_name(*member);
             !self.findings.iter().filter(is_about_copy).any(|finding| is_uncompared(finding, &name))
         };
-        let members = catalog.stored_at(copy.replica.site).into_iter().filter(was_read).count() as u64;
+        let members = catalog.storage_sites(copy.replica.site).into_iter().filter(was_read).count() as u64;
         if members < 2 {
             return;
         }
-        self.summary.copies += members - 1;
-        match copy.tried(copy.branch.digest(&copy.replica, &KeyRange::ALL)).await {
+        self.summary.replicas += members - 1;
+        match copy.run_step(copy.branch.digest(&copy.replica, &KeyRange::ALL)).await {
             Ok(digest) => self.summary.compared += digest.rows * (members - u64::from(is_compared)),
             Err(error) => {
-                self.failed(copy, &error);
+                self.report_unreadable(copy, &error);
             }
         }
     }
 
     /// Returns the reachable replicas of a fragment, and reports the others.
-    fn copies(&mut self, at: usize) -> Vec<Copy> {
+    fn reachable_replicas(&mut self, at: usize) -> Vec<CheckedReplica> {
         let fragment = self.table.fragments[at].clone();
         let mut copies = vec![];
         for site in &fragment.replicas {
             let name = self.txn.catalog().site_name(*site);
             let participant = self.txn.node().sites.participant(*site).ok();
             match (participant.and_then(|p| self.open.get(&p)), route::replica(&self.table, at, *site)) {
-                (Some(open), Ok(replica)) => copies.push(Copy::new(replica, name, fragment.name.clone(), open.clone())),
+                (Some(open), Ok(replica)) => {
+                    copies.push(CheckedReplica::new(replica, name, fragment.name.clone(), open.clone()))
+                }
                 (_, replica) => {
                     let cause = replica.as_ref().err().or_else(|| participant.and_then(|p| self.down.get(&p)));
-                    let why = cause.map_or_else(String::new, copy::told);
+                    let reason = cause.map_or_else(String::new, copy::error_line);
                     self.findings.push(Finding {
                         table: Some(self.table.name.clone()),
                         fragment: Some(fragment.name.clone()),
@@ -202,7 +204,7 @@ impl<'t> Verifier<'t> {
                         kind: FindingKind::Unavailable,
                         object: None,
                         rows: None,
-                        detail: why,
+                        detail: reason,
                     });
                 }
             }
@@ -211,14 +213,14 @@ impl<'t> Verifier<'t> {
     }
 
     /// Checks a single replica for drift and misplaced rows. Returns false if its rows cannot be read.
-    async fn look_at(&mut self, copy: &Copy, at: usize) -> bool {
-        let drift = match copy.tried(copy.branch.drift(&copy.replica)).await {
+    async fn check_replica(&mut self, copy: &CheckedReplica, at: usize) -> bool {
+        let drift = match copy.run_step(copy.branch.drift(&copy.replica)).await {
             Ok(drift) => drift,
-            Err(error) => return self.failed(copy, &error),
+            Err(error) => return self.report_unreadable(copy, &error),
         };
         let readable = drift.iter().all(|drift| drift.readable);
         for drift in drift {
-            self.found(copy, FindingKind::Drift, Some(drift.object), None, drift.detail);
+            self.report(copy, FindingKind::Drift, Some(drift.object), None, drift.detail);
         }
         if !readable {
             return false;
@@ -226,32 +228,32 @@ impl<'t> Verifier<'t> {
         let parent = match self.parent_of(copy, at) {
             Ok(parent) => parent,
             Err(error) => {
-                self.failed(copy, &error);
+                self.report_unreadable(copy, &error);
                 return true;
             }
         };
-        match copy.tried(misplaced_at(&copy.replica, &*copy.branch, parent)).await {
+        match copy.run_step(find_misplaced(&copy.replica, &*copy.branch, parent)).await {
             Ok(None) => true,
-            Ok(Some(some)) => {
+            Ok(Some(misplaced)) => {
                 let columns: Vec<_> =
                     self.table.fragmentation_positions().iter().map(|at| self.table.columns[*at].id).collect();
-                let place = shortened(self.table.describe(&columns, &some.place));
-                let key = Tally { rows: some.rows, keys: vec![some.key] };
-                let detail = match some.rows {
+                let place = truncate_for_display(self.table.describe(&columns, &misplaced.place));
+                let key = Tally { rows: misplaced.rows, keys: vec![misplaced.key] };
+                let detail = match misplaced.rows {
                     1 => format!("does not belong to the fragment: {place}"),
                     _ => format!("do not belong to the fragment, for example: {place}"),
                 };
-                self.found_rows(copy, FindingKind::Misplaced, &key, detail);
+                self.report_rows(copy, FindingKind::Misplaced, &key, detail);
                 true
             }
-            Err(error) => self.failed(copy, &error),
+            Err(error) => self.report_unreadable(copy, &error),
         }
     }
 
     /// Returns the replica of the parent fragment that determines which rows belong to a replica. Prefers the one on
     /// the same site.
-    fn parent_of(&self, copy: &Copy, at: usize) -> Result<Option<Parent>> {
-        let (Some(parent), FragmentBounds::Derived(id)) = (&self.parent, &self.table.fragments[at].bounds) else {
+    fn parent_of(&self, copy: &CheckedReplica, replica: usize) -> Result<Option<ParentReplica>> {
+        let (Some(parent), FragmentBounds::Derived(id)) = (&self.parent, &self.table.fragments[replica].bounds) else {
             return Ok(None);
         };
         let missing = || Error::internal(format!("fragment {id} of table \"{}\" cannot be read", parent.name));
@@ -260,105 +262,116 @@ impl<'t> Verifier<'t> {
         sites.sort_by_key(|site| *site != copy.replica.site);
         for site in sites {
             if let Some(open) = self.open.get(&self.txn.node().sites.participant(site)?) {
-                let at = route::replica(parent, place, site)?;
-                return Ok(Some(Parent { at, branch: open.branch.clone() }));
+                let replica = route::replica(parent, place, site)?;
+                return Ok(Some(ParentReplica { replica, branch: open.branch.clone() }));
             }
         }
         Err(missing())
     }
 
     /// Compares the replicas of a fragment with one that has the most common content.
-    async fn compare(&mut self, copies: Vec<Copy>) {
+    async fn compare(&mut self, copies: Vec<CheckedReplica>) {
         let all = KeyRange::ALL;
-        let asked: Vec<_> =
-            copies.iter().map(|copy| copy.tried(copy.branch.digest(&copy.replica, &all)).boxed()).collect();
-        let mut known: Vec<(&Copy, Digest)> = vec![];
-        for (copy, digest) in copies.iter().zip(join_all(asked).await) {
+        let requests: Vec<_> =
+            copies.iter().map(|copy| copy.run_step(copy.branch.digest(&copy.replica, &all)).boxed()).collect();
+        let mut digests: Vec<(&CheckedReplica, Digest)> = vec![];
+        for (copy, digest) in copies.iter().zip(join_all(requests).await) {
             match digest {
-                Ok(digest) => known.push((copy, digest)),
-                Err(error) => self.unread(copy, &error),
+                Ok(digest) => digests.push((copy, digest)),
+                Err(error) => self.discard_unreadable(copy, &error),
             }
         }
         let mut done: Vec<SiteId> = vec![];
-        while let Some((reference, digest, alike)) = commonest(&known) {
-            let next = known.iter().find(|(copy, d)| *d != digest && !done.contains(&copy.replica.site));
+        while let Some((reference, digest, alike)) = most_common(&digests) {
+            let next = digests.iter().find(|(copy, d)| *d != digest && !done.contains(&copy.replica.site));
             let Some((copy, other)) = next.map(|(copy, d)| (*copy, *d)) else { break };
             match differences(reference, copy, [digest, other]).await {
                 Ok(found) => {
                     done.push(copy.replica.site);
-                    let votes = match known.len() {
+                    let votes = match digests.len() {
                         ..=2 => String::new(),
                         count => format!(", which matches {alike} of {count} replicas"),
                     };
-                    self.tell(copy, &found, &format!("the replica on site \"{}\"{votes}", reference.site));
+                    self.report_differences(
+                        copy,
+                        &found,
+                        &format!("the replica on site \"{}\"{votes}", reference.site),
+                    );
                 }
                 Err(failed) => {
-                    self.unread(failed.at, &failed.error);
+                    self.discard_unreadable(failed.at, &failed.error);
                     let gone = failed.at.replica.site;
-                    known.retain(|(copy, _)| copy.replica.site != gone);
+                    digests.retain(|(copy, _)| copy.replica.site != gone);
                 }
             }
         }
-        if known.len() > 1 {
-            self.summary.compared += known.iter().map(|(_, digest)| digest.rows).sum::<u64>();
+        if digests.len() > 1 {
+            self.summary.compared += digests.iter().map(|(_, digest)| digest.rows).sum::<u64>();
         }
     }
 
     /// Reports how a replica differs from another.
-    fn tell(&mut self, copy: &Copy, found: &Differences, other: &str) {
+    fn report_differences(&mut self, copy: &CheckedReplica, found: &Differences, other: &str) {
         let Differences { missing, extra, different, columns, is_unordered } = found;
         if *is_unordered {
             let detail = format!(
                 "its checksum differs from that of {other}; the differing rows were not identified, because sites may sort \
 the key differently"
             );
-            self.found(copy, FindingKind::Different, None, None, detail);
+            self.report(copy, FindingKind::Different, None, None, detail);
             return;
         }
         if missing.rows + extra.rows + different.rows == 0 {
             let detail = format!("its checksum differs from that of {other}, although all rows compare equal");
-            self.found(copy, FindingKind::Different, None, Some(0), detail);
+            self.report(copy, FindingKind::Different, None, Some(0), detail);
         }
         if missing.rows > 0 {
-            self.found_rows(copy, FindingKind::Missing, missing, format!("in {other}"));
+            self.report_rows(copy, FindingKind::Missing, missing, format!("in {other}"));
         }
         if extra.rows > 0 {
-            self.found_rows(copy, FindingKind::Extra, extra, format!("not in {other}"));
+            self.report_rows(copy, FindingKind::Extra, extra, format!("not in {other}"));
         }
         if different.rows > 0 {
             let columns: Vec<&str> = columns.iter().map(|at| self.table.columns[*at].name.as_str()).collect();
             let detail = format!("{} different in {other}", columns.join(", "));
-            self.found_rows(copy, FindingKind::Different, different, detail);
+            self.report_rows(copy, FindingKind::Different, different, detail);
         }
     }
 
     /// Reports rows by their keys.
-    fn found_rows(&mut self, copy: &Copy, kind: FindingKind, tally: &Tally, detail: String) {
-        let shown = |key: &Vec<Value>| shortened(self.table.describe(&self.table.key, key));
+    fn report_rows(&mut self, copy: &CheckedReplica, kind: FindingKind, tally: &Tally, detail: String) {
+        let shown = |key: &Vec<Value>| truncate_for_display(self.table.describe(&self.table.key, key));
         let mut keys: Vec<String> = tally.keys.iter().map(shown).collect();
         if tally.rows > keys.len() as u64 {
             keys.push("…".into());
         }
-        self.found(copy, kind, Some(keys.join(" ")), Some(tally.rows), detail);
+        self.report(copy, kind, Some(keys.join(" ")), Some(tally.rows), detail);
     }
 
     /// Reports a replica that could not be read. Returns false, so that its rows are not compared.
-    fn failed(&mut self, copy: &Copy, error: &Error) -> bool {
+    fn report_unreadable(&mut self, copy: &CheckedReplica, error: &Error) -> bool {
         let kind = match error.kind() {
             ErrorKind::SiteUnavailable => FindingKind::Unavailable,
             _ => FindingKind::Unreadable,
         };
-        self.found(copy, kind, None, None, copy::told(error));
+        self.report(copy, kind, None, None, copy::error_line(error));
         false
     }
 
     /// Reports an unreadable replica that was already counted as checked.
-    fn unread(&mut self, copy: &Copy, error: &Error) {
-        self.failed(copy, error);
-        self.summary.copies -= 1;
+    fn discard_unreadable(&mut self, copy: &CheckedReplica, error: &Error) {
+        self.report_unreadable(copy, error);
+        self.summary.replicas -= 1;
     }
 
-    fn found(&mut self, copy: &Copy, kind: FindingKind, object: Option<String>, rows: Option<u64>, detail: String) {
+    fn report(
+        &mut self,
+        copy: &CheckedReplica,
+        kind: FindingKind,
+        object: Option<String>,
+        rows: Option<u64>,
+        detail: String,
+    ) {
         self.findings.push(Finding {
             table: Some(self.table.name.clone()),
             fragment: Some(copy.fragment.clone()),
@@ -372,10 +385,10 @@ the key differently"
 }
 
 /// Returns the first replica with the most common digest, that digest, and the number of replicas that have it.
-fn commonest<'c>(known: &[(&'c Copy, Digest)]) -> Option<(&'c Copy, Digest, usize)> {
-    let count = |digest: &Digest| known.iter().filter(|(_, d)| d == digest).count();
-    let mut best: Option<(&Copy, Digest, usize)> = None;
-    for (copy, digest) in known {
+fn most_common<'c>(digests: &[(&'c CheckedReplica, Digest)]) -> Option<(&'c CheckedReplica, Digest, usize)> {
+    let count = |digest: &Digest| digests.iter().filter(|(_, d)| d == digest).count();
+    let mut best: Option<(&CheckedReplica, Digest, usize)> = None;
+    for (copy, digest) in digests {
         let alike = count(digest);
         if best.is_none_or(|(_, _, most)| alike > most) {
             best = Some((copy, *digest, alike));
@@ -384,15 +397,15 @@ fn commonest<'c>(known: &[(&'c Copy, Digest)]) -> Option<(&'c Copy, Digest, usiz
     best
 }
 
-fn shortened(text: String) -> String {
-    match text.char_indices().nth(MAX_SHOWN) {
+fn truncate_for_display(text: String) -> String {
+    match text.char_indices().nth(MAX_KEY_CHARS) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,
     }
 }
 
 /// Checks that a participant is reachable.
-async fn reach(node: &NodeContext, participant: ParticipantId, site: SiteId) -> Result<()> {
+async fn check_reachable(node: &NodeContext, participant: ParticipantId, site: SiteId) -> Result<()> {
     if node.coordinator.is_home(participant) {
         return Ok(());
     }

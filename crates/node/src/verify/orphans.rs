@@ -6,17 +6,17 @@
 
 use crate::context::NodeContext;
 use atoll_ports::cluster::InDoubt;
-use atoll_ports::verify::{Finding, FindingKind, Verified};
+use atoll_ports::verify::{Finding, FindingKind, VerifyEvent};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Minimum time between the two listings.
-const APART: Duration = Duration::from_secs(1);
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// The candidates from the first listing.
-pub(super) struct Suspects {
+pub(super) struct OrphanCandidates {
     node: Arc<NodeContext>,
     /// The sites to check, or `None` for all.
     scope: Option<BTreeSet<String>>,
@@ -24,41 +24,41 @@ pub(super) struct Suspects {
     names: BTreeSet<(String, String)>,
 }
 
-impl Suspects {
-    pub(super) async fn look(node: Arc<NodeContext>, scope: Option<BTreeSet<String>>) -> Self {
-        let mut suspects = Suspects { node, scope, seen: Instant::now(), names: BTreeSet::new() };
-        suspects.names = suspects.listed().await.iter().filter_map(name).collect();
+impl OrphanCandidates {
+    pub(super) async fn collect(node: Arc<NodeContext>, scope: Option<BTreeSet<String>>) -> Self {
+        let mut suspects = OrphanCandidates { node, scope, seen: Instant::now(), names: BTreeSet::new() };
+        suspects.names = suspects.list_in_doubt().await.iter().filter_map(orphan_key).collect();
         suspects.seen = Instant::now();
         suspects
     }
 
-    async fn listed(&self) -> Vec<InDoubt> {
+    async fn list_in_doubt(&self) -> Vec<InDoubt> {
         let mut all = self.node.coordinator.in_doubt().await;
         all.retain(|branch| self.scope.as_ref().is_none_or(|scope| scope.contains(&branch.site)));
         all
     }
 
     /// Takes the second listing and reports the candidates that remain.
-    pub(super) async fn left(self) -> Vec<Verified> {
+    pub(super) async fn confirm(self) -> Vec<VerifyEvent> {
         if !self.names.is_empty() {
-            tokio::time::sleep_until(self.seen + APART).await;
+            tokio::time::sleep_until(self.seen + RECHECK_DELAY).await;
         }
         let mut findings = vec![];
-        for branch in self.listed().await {
+        for branch in self.list_in_doubt().await {
             if let Some(problem) = &branch.problem {
                 findings.push(unlisted(branch.site.clone(), problem));
-            } else if let Some(name) = name(&branch)
+            } else if let Some(name) = orphan_key(&branch)
                 && self.names.contains(&name)
             {
                 findings.push(orphaned(name, &branch));
             }
         }
-        findings.into_iter().map(Verified::Finding).collect()
+        findings.into_iter().map(VerifyEvent::Finding).collect()
     }
 }
 
 /// Returns the site and name of a prepared branch that has no known decision.
-fn name(branch: &InDoubt) -> Option<(String, String)> {
+fn orphan_key(branch: &InDoubt) -> Option<(String, String)> {
     let prepared = branch.branch.as_ref().filter(|_| branch.decision.is_none())?;
     Some((branch.site.clone(), prepared.name.to_string()))
 }

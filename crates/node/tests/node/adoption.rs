@@ -1,7 +1,9 @@
 //! Adoption of existing tables as fragment replicas: validation, use, truncation, and their survival after DROP.
 
+use crate::fixture::{
+    self, by_list, fully_replicated, insert, int, list_fragment, references, short_timeout_options, table, text,
+};
 use crate::rig::*;
-use crate::world::{self, by_list, copies, insert, int, list_fragment, references, short, table, text};
 use atoll_model::{CatalogCommand, Error, ErrorKind, FragmentBounds, NewFragment, NewTable, RangeBound, Value};
 use atoll_ports::cluster::Cluster;
 
@@ -16,7 +18,7 @@ fn number(rig: &Rig, at: usize, sql: &str) -> TestResult<i64> {
     rig.control.block_on(rig.databases[at].number(sql))
 }
 
-fn refused(rig: &Rig, command: CatalogCommand) -> TestResult<(ErrorKind, String, String)> {
+fn expect_rejection(rig: &Rig, command: CatalogCommand) -> TestResult<(ErrorKind, String, String)> {
     match rig.ddl(command) {
         Ok(()) => Err("the command was accepted".into()),
         Err(error) => {
@@ -47,7 +49,7 @@ fn create(table: NewTable) -> CatalogCommand {
 
 /// Adoption works on a site with prepared transactions disabled, because validation needs none.
 #[test]
-fn a_table_becomes_a_fragment_and_stays_the_sites_own() -> TestResult {
+fn adopted_table_serves_as_fragment_and_survives_drop() -> TestResult {
     let mut rig = Rig::with(&["max_prepared_transactions=0"], &["max_prepared_transactions=0"])?;
     at_site(&rig, 0, USERS)?;
     rig.ddl(create(users()))?;
@@ -61,17 +63,17 @@ fn a_table_becomes_a_fragment_and_stays_the_sites_own() -> TestResult {
         )?,
         0
     );
-    let again = refused(&rig, adopt("users_again", list(&["x"]), "pa", "users"))?;
+    let again = expect_rejection(&rig, adopt("users_again", list(&["x"]), "pa", "users"))?;
     assert_eq!((again.0, again.1.contains("already adopted by \"users_hk\"")), (ErrorKind::DuplicateTable, true));
 
     let node = rig.node().clone();
     rig.run().block_on(async {
-        let rows = world::rows(&*node.begin(short()), "users").await?;
+        let rows = fixture::rows(&*node.begin(short_timeout_options()), "users").await?;
         assert_eq!((rows.len(), rows.iter().any(|r| r == "users_hk: u7 hk 7")), (1000, true));
-        let txn = node.begin(short());
+        let txn = node.begin(short_timeout_options());
         insert(&*txn, "users", vec![vec![text("new"), text("hk"), Value::Null]]).await?;
         txn.commit().await?;
-        let txn = node.begin(short());
+        let txn = node.begin(short_timeout_options());
         let duplicate = insert(&*txn, "users", vec![vec![text("u1"), text("hk"), int(1)]]).await;
         assert_eq!(duplicate.err().map(|e| e.kind()), Some(ErrorKind::UniqueViolation));
         Ok::<_, Error>(())
@@ -89,7 +91,7 @@ fn a_table_becomes_a_fragment_and_stays_the_sites_own() -> TestResult {
 }
 
 #[test]
-fn truncate_empties_it() -> TestResult {
+fn truncate_empties_adopted_table() -> TestResult {
     let rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
     at_site(&rig, 0, USERS)?;
     rig.ddl(create(users()))?;
@@ -97,25 +99,25 @@ fn truncate_empties_it() -> TestResult {
     rig.ddl(list_fragment("users", "users_home", &["home"], "home"))?;
     let node = rig.node().clone();
     rig.run().block_on(async {
-        let txn = node.begin(short());
+        let txn = node.begin(short_timeout_options());
         insert(&*txn, "users", vec![vec![text("h"), text("home"), Value::Null]]).await?;
         txn.commit().await?;
-        let txn = node.begin(short());
+        let txn = node.begin(short_timeout_options());
         txn.apply(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false }).await?;
-        assert_eq!(world::rows(&*txn, "users").await?, Vec::<String>::new());
+        assert_eq!(fixture::rows(&*txn, "users").await?, Vec::<String>::new());
         txn.rollback();
         Ok::<_, Error>(())
     })?;
     assert_eq!(number(&rig, 0, "SELECT count(*) FROM users")?, 1000);
     rig.ddl(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false })?;
     assert_eq!(number(&rig, 0, "SELECT count(*) FROM users")?, 0);
-    let rows = rig.run().block_on(async { world::rows(&*node.begin(short()), "users").await })?;
+    let rows = rig.run().block_on(async { fixture::rows(&*node.begin(short_timeout_options()), "users").await })?;
     assert_eq!(rows, Vec::<String>::new());
-    rig.settle()
+    rig.wait_until_resolved()
 }
 
 #[test]
-fn rows_that_are_not_the_fragments_are_refused() -> TestResult {
+fn rejects_adoption_of_rows_outside_fragment_bounds() -> TestResult {
     let rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
     at_site(&rig, 0, USERS)?;
     at_site(
@@ -124,7 +126,7 @@ fn rows_that_are_not_the_fragments_are_refused() -> TestResult {
         "UPDATE users SET region = 'bj' WHERE n IN (17, 18, 19); UPDATE users SET region = 'HK' WHERE n = 20",
     )?;
     rig.ddl(create(users()))?;
-    let (kind, message, detail) = refused(&rig, adopt("users_hk", list(&["hk", "HK"]), "pa", "users"))?;
+    let (kind, message, detail) = expect_rejection(&rig, adopt("users_hk", list(&["hk", "HK"]), "pa", "users"))?;
     assert_eq!(kind, ErrorKind::CheckViolation);
     assert_eq!(message, "3 rows of the adopted table do not belong to fragment \"users_hk\"");
     assert!(
@@ -135,18 +137,18 @@ fn rows_that_are_not_the_fragments_are_refused() -> TestResult {
 
     // Adopting as the default fragment rejects rows that belong to another fragment.
     rig.ddl(list_fragment("users", "users_bj", &["bj"], "home"))?;
-    let (_, message, _) = refused(&rig, adopt("users_rest", FragmentBounds::Default, "pa", "users"))?;
+    let (_, message, _) = expect_rejection(&rig, adopt("users_rest", FragmentBounds::Default, "pa", "users"))?;
     assert_eq!(message, "3 rows of the adopted table do not belong to fragment \"users_rest\"");
     at_site(&rig, 0, "DELETE FROM users WHERE region = 'bj'")?;
     rig.ddl(adopt("users_rest", FragmentBounds::Default, "pa", "users"))?;
     // A new fragment cannot cover rows of the adopted default fragment.
-    let (kind, ..) = refused(&rig, list_fragment("users", "users_hk", &["hk"], "home"))?;
+    let (kind, ..) = expect_rejection(&rig, list_fragment("users", "users_hk", &["hk"], "home"))?;
     assert_eq!(kind, ErrorKind::CheckViolation);
     Ok(())
 }
 
 #[test]
-fn ranges_and_hashes() -> TestResult {
+fn checks_range_and_hash_bounds_on_adoption() -> TestResult {
     let rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
     at_site(
         &rig,
@@ -161,7 +163,7 @@ fn ranges_and_hashes() -> TestResult {
     let bound = |a: i32, b: &str| vec![RangeBound::Value(int(a)), RangeBound::Value(text(b))];
     let range = |from, to| FragmentBounds::Range { from, to };
     // Rows (0, a) to (1, b) are below the range, and (9, j) is above it.
-    let (_, message, _) = refused(&rig, adopt("v", range(bound(1, "c"), bound(9, "j")), "pa", "visits"))?;
+    let (_, message, _) = expect_rejection(&rig, adopt("v", range(bound(1, "c"), bound(9, "j")), "pa", "visits"))?;
     assert_eq!(message, "13 rows of the adopted table do not belong to fragment \"v\"");
     let open = vec![RangeBound::Value(int(9)), RangeBound::Max];
     rig.ddl(adopt("v", range(vec![RangeBound::Min, RangeBound::Min], open), "pa", "visits"))?;
@@ -172,7 +174,7 @@ fn ranges_and_hashes() -> TestResult {
     let hash = |remainder| FragmentBounds::Hash { modulus: 2, remainder };
     let mut counts = 0;
     for remainder in 0..2 {
-        let (kind, message, _) = refused(&rig, adopt("v", hash(remainder), "pa", "visits"))?;
+        let (kind, message, _) = expect_rejection(&rig, adopt("v", hash(remainder), "pa", "visits"))?;
         assert_eq!(kind, ErrorKind::CheckViolation);
         counts += message.split(' ').next().and_then(|n| n.parse::<i32>().ok()).unwrap_or_default();
     }
@@ -181,7 +183,7 @@ fn ranges_and_hashes() -> TestResult {
 }
 
 #[test]
-fn unique_values_are_in_one_fragment() -> TestResult {
+fn rejects_adoption_with_unique_value_in_another_fragment() -> TestResult {
     let rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
     at_site(&rig, 0, USERS)?;
     at_site(
@@ -193,7 +195,7 @@ fn unique_values_are_in_one_fragment() -> TestResult {
     )?;
     rig.ddl(create(users()))?;
     rig.ddl(adopt("users_a", list(&["hk"]), "pa", "users"))?;
-    let (kind, _, detail) = refused(&rig, adopt("users_b", list(&["b"]), "pb", "users"))?;
+    let (kind, _, detail) = expect_rejection(&rig, adopt("users_b", list(&["b"]), "pb", "users"))?;
     assert_eq!(kind, ErrorKind::UniqueViolation);
     assert_eq!(detail, "Key (uid)=(u777) already exists in fragment \"users_a\".");
     at_site(&rig, 1, "DELETE FROM users WHERE uid = 'u777'")?;
@@ -201,7 +203,7 @@ fn unique_values_are_in_one_fragment() -> TestResult {
 }
 
 #[test]
-fn whole_tables_and_what_is_refused() -> TestResult {
+fn adopts_whole_table_and_rejects_unsuitable_ones() -> TestResult {
     let rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
     at_site(&rig, 0, USERS)?;
     at_site(
@@ -214,14 +216,17 @@ fn whole_tables_and_what_is_refused() -> TestResult {
                       CREATE TABLE blinded (uid text COLLATE blind PRIMARY KEY, region text NOT NULL, n int)",
     )?;
     let whole = |name: &str, site: &str, adopted: &str| {
-        let mut new = copies(table(name, "uid text key, region text, n int"));
+        let mut new = fully_replicated(table(name, "uid text key, region text, n int"));
         (new.sites, new.adopted) = (vec![site.into()], Some(adopted.into()));
         new.columns[1].not_null = true;
         new
     };
     rig.ddl(create(whole("people", "pa", "users")))?;
     let node = rig.node().clone();
-    assert_eq!(rig.run().block_on(async { world::rows(&*node.begin(short()), "people").await })?.len(), 1000);
+    assert_eq!(
+        rig.run().block_on(async { fixture::rows(&*node.begin(short_timeout_options()), "people").await })?.len(),
+        1000
+    );
     let mut keyless = whole("keyless", "pa", "loose");
     keyless.primary_key = None;
     let children = references(
@@ -231,7 +236,7 @@ fn whole_tables_and_what_is_refused() -> TestResult {
         atoll_model::ReferentialAction::NoAction,
         atoll_model::ReferentialAction::NoAction,
     );
-    for (table, kind, says) in [
+    for (table, kind, expected) in [
         (whole("t", "home", "users"), ErrorKind::InvalidParameterValue, "from embedded site"),
         (whole("t", "pa", "nothing"), ErrorKind::DatatypeMismatch, "There is no such table."),
         (
@@ -258,14 +263,17 @@ fn whole_tables_and_what_is_refused() -> TestResult {
         (keyless, ErrorKind::InvalidTableDefinition, "must have a primary key"),
         (children, ErrorKind::NotSupported, "has foreign keys"),
     ] {
-        let (got, message, detail) = refused(&rig, create(table))?;
-        assert!(got == kind && (detail == says || message.contains(says)), "{got:?} {message} {detail}: {says}");
+        let (got, message, detail) = expect_rejection(&rig, create(table))?;
+        assert!(
+            got == kind && (detail == expected || message.contains(expected)),
+            "{got:?} {message} {detail}: {expected}"
+        );
     }
     Ok(())
 }
 
 #[test]
-fn tables_of_mariadb_are_adopted() -> TestResult {
+fn adopts_mariadb_tables() -> TestResult {
     let rig = Rig::of([Engine::Maria, Engine::Postgres])?;
     let exact = "CHARACTER SET utf8mb4 COLLATE utf8mb4_nopad_bin";
     let users = format!(
@@ -280,23 +288,23 @@ fn tables_of_mariadb_are_adopted() -> TestResult {
     new.sites = vec!["home".into()];
     rig.ddl(create(new))?;
     // The site may compare text differently, so each row is checked individually.
-    let (kind, message, _) = refused(&rig, adopt("users_hk", list(&["hk"]), "pa", "users"))?;
+    let (kind, message, _) = expect_rejection(&rig, adopt("users_hk", list(&["hk"]), "pa", "users"))?;
     assert_eq!(kind, ErrorKind::CheckViolation);
     assert_eq!(message, "4 rows of the adopted table do not belong to fragment \"users_hk\"");
     at_site(&rig, 0, "UPDATE users SET region = 'hk'")?;
     rig.ddl(adopt("users_hk", list(&["hk"]), "pa", "users"))?;
     let node = rig.node().clone();
     rig.run().block_on(async {
-        let rows = world::rows(&*node.begin(short()), "users").await?;
+        let rows = fixture::rows(&*node.begin(short_timeout_options()), "users").await?;
         assert_eq!((rows.len(), rows.iter().any(|r| r == "users_hk: u7 hk 7")), (1000, true));
-        let txn = node.begin(short());
+        let txn = node.begin(short_timeout_options());
         insert(&*txn, "users", vec![vec![text("new"), text("hk"), Value::Null]]).await?;
         txn.commit().await?;
-        let txn = node.begin(short());
+        let txn = node.begin(short_timeout_options());
         let duplicate = insert(&*txn, "users", vec![vec![text("u1"), text("hk"), int(1)]]).await;
         assert_eq!(duplicate.err().map(|e| e.kind()), Some(ErrorKind::UniqueViolation));
         txn.rollback();
-        let txn = node.begin(short());
+        let txn = node.begin(short_timeout_options());
         txn.apply(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false }).await?;
         txn.rollback();
         Ok::<_, Error>(())
@@ -315,11 +323,15 @@ fn tables_of_mariadb_are_adopted() -> TestResult {
         from: vec![RangeBound::Value(int(from))],
         to: vec![RangeBound::Value(int(to))],
     };
-    let (_, message, detail) = refused(&rig, adopt("v", range(10, 97), "pa", "visits"))?;
+    let (_, message, detail) = expect_rejection(&rig, adopt("v", range(10, 97), "pa", "visits"))?;
     assert_eq!(message, "13 rows of the adopted table do not belong to fragment \"v\"");
     assert!(detail.starts_with("One such row has key (a)="), "{detail}");
     for own in ["shown", "atoll_parts"] {
-        assert_eq!(refused(&rig, adopt("v", range(0, 100), "pa", own))?.0, ErrorKind::WrongObjectType, "{own}");
+        assert_eq!(
+            expect_rejection(&rig, adopt("v", range(0, 100), "pa", own))?.0,
+            ErrorKind::WrongObjectType,
+            "{own}"
+        );
     }
     rig.ddl(adopt("v", range(0, 100), "pa", "visits"))
 }

@@ -1,7 +1,7 @@
 //! Atomicity of transactions across an embedded site and two external databases, under crashes.
 
+use crate::fixture::{self, list_fragment, short_timeout_options};
 use crate::rig::*;
-use crate::world::{self, list_fragment, short};
 use atoll_model::{CatalogCommand, ErrorKind, Outcome};
 use atoll_ports::cluster::Cluster;
 use std::time::Duration;
@@ -17,7 +17,7 @@ over_engines!(
     rejects_write_to_uncommitted_site,
 );
 
-const TOTAL: i32 = 3 * EACH;
+const TOTAL: i32 = 3 * INITIAL_BALANCE;
 
 fn a_commit_reaches_all_participants_or_none(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
@@ -25,15 +25,15 @@ fn a_commit_reaches_all_participants_or_none(engines: [Engine; 2]) -> TestResult
     let node = rig.node();
     rig.run().block_on(async {
         for moves in [&[(0, -10), (1, 10)][..], &[(1, -20), (2, 20)], &[(0, -1), (1, -1), (2, 2)]] {
-            let txn = node.begin(short());
+            let txn = node.begin(short_timeout_options());
             transfer(&*txn, moves).await?;
             txn.commit().await?;
         }
-        let txn = node.begin(short());
+        let txn = node.begin(short_timeout_options());
         transfer(&*txn, &[(0, -500), (2, 500)]).await?;
         txn.rollback();
         // A rollback to a savepoint undoes later writes on all participants.
-        let txn = node.begin(short());
+        let txn = node.begin(short_timeout_options());
         transfer(&*txn, &[(0, -5), (2, 5)]).await?;
         let mark = txn.savepoint();
         transfer(&*txn, &[(0, -100), (1, 100)]).await?;
@@ -41,7 +41,7 @@ fn a_commit_reaches_all_participants_or_none(engines: [Engine; 2]) -> TestResult
         txn.commit().await?;
         Ok::<_, atoll_model::Error>(())
     })?;
-    assert_eq!(rig.balances()?, [EACH - 16, EACH - 11, EACH + 27]);
+    assert_eq!(rig.balances()?, [INITIAL_BALANCE - 16, INITIAL_BALANCE - 11, INITIAL_BALANCE + 27]);
     assert_eq!(rig.prepared()?, 0);
     Ok(())
 }
@@ -53,10 +53,10 @@ fn crash_at_every_step(engines: [Engine; 2], moves: &'static [(i32, i32)]) -> Te
     let mut before = rig.balances()?;
     for step in 0.. {
         let run = rig.run();
-        run.cut.arm(step);
-        let (node, cut) = (run.node.clone(), run.cut.clone());
+        run.faults.arm(step);
+        let (node, cut) = (run.node.clone(), run.faults.clone());
         let acknowledged = run.block_on(async move {
-            let txn = node.begin(patient());
+            let txn = node.begin(long_lock_timeout());
             let moving = async {
                 transfer(&*txn, moves).await?;
                 txn.commit().await
@@ -66,11 +66,11 @@ fn crash_at_every_step(engines: [Engine; 2], moves: &'static [(i32, i32)]) -> Te
                 () = cut.reached() => Ok(false),
             }
         })?;
-        let steps = run.cut.steps();
+        let steps = run.faults.steps();
         // The transfer may finish before it reaches the armed step.
-        let whole = acknowledged && steps.len() <= step;
+        let completed = acknowledged && steps.len() <= step;
         rig.restart()?;
-        rig.settle()?;
+        rig.wait_until_resolved()?;
         let after = rig.balances()?;
         let moved: Vec<i32> = after.iter().zip(&before).map(|(a, b)| a - b).collect();
         let mut all = vec![0; 3];
@@ -78,7 +78,7 @@ fn crash_at_every_step(engines: [Engine; 2], moves: &'static [(i32, i32)]) -> Te
         let nothing = vec![0; 3];
         assert!(moved == all || (!acknowledged && moved == nothing), "{moved:?} after {steps:?}");
         before = after;
-        if whole {
+        if completed {
             // Prepare, decide and finish take at least this many steps.
             assert!(step >= 6, "{steps:?}");
             return Ok(());
@@ -107,10 +107,10 @@ fn a_server_dies_at_any_step(engines: [Engine; 2]) -> TestResult {
         for step in 0..8 {
             let before = rig.balances()?;
             let run = rig.run();
-            run.cut.pause_at(step);
-            let (node, cut) = (run.node.clone(), run.cut.clone());
+            run.faults.pause_at(step);
+            let (node, cut) = (run.node.clone(), run.faults.clone());
             let moving = run.spawn(async move {
-                let txn = node.begin(patient());
+                let txn = node.begin(long_lock_timeout());
                 transfer(&*txn, moves).await?;
                 txn.commit().await
             });
@@ -118,13 +118,13 @@ fn a_server_dies_at_any_step(engines: [Engine; 2]) -> TestResult {
                 run.block_on(async { tokio::time::timeout(Duration::from_secs(2), cut.reached()).await.is_ok() });
             if paused {
                 rig.crash(0);
-                rig.run().cut.go_on();
+                rig.run().faults.resume();
                 std::thread::sleep(Duration::from_millis(100));
                 rig.start_again(0)?;
             }
             let outcome = rig.run().block_on(moving)?;
-            let steps = rig.run().cut.steps();
-            rig.settle()?;
+            let steps = rig.run().faults.steps();
+            rig.wait_until_resolved()?;
             let after = rig.balances()?;
             assert_eq!(after.iter().sum::<i32>(), TOTAL, "{steps:?}");
             match outcome {
@@ -143,24 +143,24 @@ fn acknowledges_decided_commit_while_site_is_down(engines: [Engine; 2]) -> TestR
     rig.accounts()?;
     rig.timeout = Duration::from_secs(2);
     rig.restart()?;
-    rig.settle()?;
+    rig.wait_until_resolved()?;
     let run = rig.run();
-    run.cut.pause_before("before finish");
-    let (node, cut) = (run.node.clone(), run.cut.clone());
+    run.faults.pause_before("before finish");
+    let (node, cut) = (run.node.clone(), run.faults.clone());
     let moving = run.spawn(async move {
-        let txn = node.begin(patient());
+        let txn = node.begin(long_lock_timeout());
         transfer(&*txn, &[(0, -10), (1, 10)]).await?;
         txn.commit().await
     });
     run.block_on(cut.reached());
     rig.crash(0);
-    rig.run().cut.go_on();
+    rig.run().faults.resume();
     rig.run().block_on(moving)??;
     let read = rig.balances_now().map_err(|e| e.downcast::<atoll_model::Error>().map(|e| e.kind()).ok());
     assert_eq!(read.err(), Some(Some(ErrorKind::SiteUnavailable)));
     rig.start_again(0)?;
-    rig.settle()?;
-    assert_eq!(rig.balances()?, [EACH - 10, EACH + 10, EACH]);
+    rig.wait_until_resolved()?;
+    assert_eq!(rig.balances()?, [INITIAL_BALANCE - 10, INITIAL_BALANCE + 10, INITIAL_BALANCE]);
     Ok(())
 }
 
@@ -173,19 +173,19 @@ fn recovery_ignores_foreign_prepared_transactions(engines: [Engine; 2]) -> TestR
         rig.control.block_on(rig.databases[0].prepare_foreign(gid))?;
     }
     rig.restart()?;
-    assert_eq!(rig.balances()?, [EACH; 3], "recovery has scanned the site by now");
+    assert_eq!(rig.balances()?, [INITIAL_BALANCE; 3], "recovery has scanned the site by now");
     assert_eq!(rig.control.block_on(rig.databases[0].all_prepared())?, 3);
     Ok(())
 }
 
 #[test]
-fn a_server_without_prepared_transactions_says_what_to_set() -> TestResult {
+fn error_names_max_prepared_transactions_when_disabled() -> TestResult {
     let rig = Rig::with(&["max_prepared_transactions=50"], &["max_prepared_transactions=0"])?;
-    let refused = rig.accounts().err().and_then(|e| e.downcast::<atoll_model::Error>().ok());
-    let refused = refused.ok_or("creating a fragment on a site without prepared transactions must fail")?;
-    assert_eq!(refused.kind(), ErrorKind::NotInPrerequisiteState);
-    assert!(refused.message().contains("\"pb\""), "{refused}");
-    assert!(refused.hint_text().is_some_and(|hint| hint.contains("max_prepared_transactions")), "{refused:?}");
+    let rejection = rig.accounts().err().and_then(|e| e.downcast::<atoll_model::Error>().ok());
+    let rejection = rejection.ok_or("creating a fragment on a site without prepared transactions must fail")?;
+    assert_eq!(rejection.kind(), ErrorKind::NotInPrerequisiteState);
+    assert!(rejection.message().contains("\"pb\""), "{rejection}");
+    assert!(rejection.hint_text().is_some_and(|hint| hint.contains("max_prepared_transactions")), "{rejection:?}");
     assert!(
         rig.node().catalog().table("accounts").is_some_and(|t| t.fragments.len() == 2),
         "the other fragments were created"
@@ -193,8 +193,8 @@ fn a_server_without_prepared_transactions_says_what_to_set() -> TestResult {
     // Transactions on the other sites still work.
     let node = rig.node();
     rig.run().block_on(async {
-        let txn = node.begin(short());
-        world::insert(&*txn, "accounts", vec![account(0, 1), account(1, 1)]).await?;
+        let txn = node.begin(short_timeout_options());
+        fixture::insert(&*txn, "accounts", vec![account(0, 1), account(1, 1)]).await?;
         txn.commit().await
     })?;
     assert_eq!(rig.balances()?, [1, 1]);
@@ -206,7 +206,7 @@ fn rejects_write_to_uncommitted_site(engines: [Engine; 2]) -> TestResult {
     let url = rig.databases[0].url();
     let node = rig.node();
     let outcome = rig.run().block_on(async {
-        let txn = node.begin(short());
+        let txn = node.begin(short_timeout_options());
         txn.apply(create_site("pc", Some(url))).await?;
         txn.apply(CatalogCommand::CreateTable(Box::new(accounts("t")))).await?;
         txn.apply(list_fragment("t", "t_c", &["c"], "pc")).await?;

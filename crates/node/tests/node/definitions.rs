@@ -1,6 +1,6 @@
 //! Interaction of DDL with rows, other transactions and restarts.
 
-use crate::world::*;
+use crate::fixture::*;
 use atoll_model::{CatalogCommand, ErrorKind, FragmentBounds, NewFragment, Result, SiteEngine, TableChange, Value};
 use atoll_ports::cluster::{Cluster, TableLock};
 
@@ -9,9 +9,9 @@ fn kind<T>(result: Result<T>) -> Option<ErrorKind> {
 }
 
 #[tokio::test]
-async fn definitions_and_rows_commit_together_and_survive() -> Result<()> {
-    let w = World::new().await?;
-    let txn = w.node.begin(short());
+async fn ddl_and_rows_commit_together_and_survive_restart() -> Result<()> {
+    let w = TestNode::new().await?;
+    let txn = w.node.begin(short_timeout_options());
     txn.apply(CatalogCommand::CreateTable(Box::new(table("t", "id int key, n int serial")))).await?;
     let sequence = txn.catalog().sequence("t_n_seq").map(|s| s.id).unwrap_or(atoll_model::RelationId(0));
     assert_eq!(w.node.sequences().next_values(sequence, 2).await?, 1);
@@ -23,11 +23,11 @@ async fn definitions_and_rows_commit_together_and_survive() -> Result<()> {
     let hidden = w.node.sequences().row_ids(1);
     drop(txn);
 
-    let World { dir, store, node } = w;
+    let TestNode { dir, store, node } = w;
     drop((store, node));
     tokio::time::sleep(std::time::Duration::from_millis(700)).await;
     let (store, node) = open(dir.path()).await?;
-    let w = World { dir, store, node };
+    let w = TestNode { dir, store, node };
     assert_eq!(w.rows("t").await?, before);
     assert!(w.node.catalog().site("s3").is_some());
     assert!(w.node.sequences().next_values(sequence, 1).await? > 3, "a value is never returned twice");
@@ -36,8 +36,8 @@ async fn definitions_and_rows_commit_together_and_survive() -> Result<()> {
 }
 
 #[tokio::test]
-async fn an_orderly_stop_leaves_no_gap_in_sequences() -> Result<()> {
-    let w = World::new().await?;
+async fn clean_shutdown_leaves_no_gap_in_sequences() -> Result<()> {
+    let w = TestNode::new().await?;
     w.ddl(CatalogCommand::CreateSequence(sequence("s"))).await?;
     let id = w.node.catalog().sequence("s").map(|s| s.id).unwrap_or(atoll_model::RelationId(0));
     assert_eq!(w.node.sequences().sequence_position(id).await?, (1, false));
@@ -45,7 +45,7 @@ async fn an_orderly_stop_leaves_no_gap_in_sequences() -> Result<()> {
     w.node.sequences().set_sequence(id, 41, true).await?;
     assert_eq!(w.node.sequences().next_values(id, 1).await?, 42);
     w.node.close().await?;
-    let World { dir, store, node } = w;
+    let TestNode { dir, store, node } = w;
     drop((store, node));
     tokio::time::sleep(std::time::Duration::from_millis(700)).await;
     let (_store, node) = open(dir.path()).await?;
@@ -55,12 +55,12 @@ async fn an_orderly_stop_leaves_no_gap_in_sequences() -> Result<()> {
 }
 
 #[tokio::test]
-async fn truncated_rows_are_gone_and_purged() -> Result<()> {
-    let w = World::new().await?;
+async fn truncated_rows_are_invisible_and_purged() -> Result<()> {
+    let w = TestNode::new().await?;
     w.create(table("t", "id int key")).await?;
     w.insert("t", (0..50).map(|i| vec![int(i)]).collect()).await?;
     let old = w.table("t");
-    let reader = w.node.begin(repeatable());
+    let reader = w.node.begin(repeatable_read_options());
     assert_eq!(rows(&*reader, "t").await?.len(), 50);
     w.ddl(CatalogCommand::Truncate { tables: vec!["t".into()], restart_identity: false }).await?;
     assert_eq!(w.rows("t").await?.len(), 0);
@@ -81,31 +81,31 @@ async fn truncated_rows_are_gone_and_purged() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_writer_with_an_outdated_definition_is_sent_back() -> Result<()> {
-    let w = World::new().await?;
+async fn rejects_writer_with_outdated_definition() -> Result<()> {
+    let w = TestNode::new().await?;
     w.create(table("t", "id int key")).await?;
     let old = w.table("t");
     let change = TableChange::SetDefault { column: "id".into(), default: Some("1".into()) };
     w.ddl(CatalogCommand::AlterTable { table: "t".into(), change }).await?;
-    let txn = w.node.begin(short());
+    let txn = w.node.begin(short_timeout_options());
     assert_eq!(kind(txn.lock_table(&old, TableLock::Write).await), Some(ErrorKind::SerializationFailure));
     txn.lock_table(&w.table("t"), TableLock::Write).await
 }
 
 #[tokio::test]
 async fn ddl_waits_for_writers_and_writers_for_ddl() -> Result<()> {
-    let w = World::new().await?;
+    let w = TestNode::new().await?;
     w.create(table("t", "id int key, n int")).await?;
-    let writer = w.node.begin(short());
+    let writer = w.node.begin(short_timeout_options());
     writer.lock_table(&w.table("t"), TableLock::Write).await?;
     insert(&*writer, "t", vec![vec![int(1), int(1)]]).await?;
     let create = || CatalogCommand::CreateIndex { table: "t".into(), index: index(&["n"], true) };
     assert_eq!(kind(w.ddl(create()).await), Some(ErrorKind::LockTimeout));
     writer.commit().await?;
-    let ddl = w.node.begin(short());
+    let ddl = w.node.begin(short_timeout_options());
     ddl.apply(create()).await?;
     assert_eq!(kind(w.insert("t", vec![vec![int(2), int(2)]]).await), Some(ErrorKind::LockTimeout));
-    let other = w.node.begin(short());
+    let other = w.node.begin(short_timeout_options());
     let site = CatalogCommand::CreateSite { name: "x".into(), engine: SiteEngine::Embedded, options: [].into() };
     assert_eq!(kind(other.apply(site).await), Some(ErrorKind::LockTimeout), "only one catalog change runs at a time");
     ddl.commit().await?;
@@ -114,8 +114,8 @@ async fn ddl_waits_for_writers_and_writers_for_ddl() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_unique_index_is_refused_over_duplicates_in_different_fragments() -> Result<()> {
-    let w = World::new().await?;
+async fn rejects_unique_index_with_duplicates_across_fragments() -> Result<()> {
+    let w = TestNode::new().await?;
     w.create(table("t", "id int key, n int")).await?;
     // With three hash fragments on id, some equal values of n are in different fragments.
     w.insert("t", (0..12).map(|i| vec![int(i), int(i / 2)]).collect()).await?;
@@ -133,8 +133,8 @@ async fn a_unique_index_is_refused_over_duplicates_in_different_fragments() -> R
 }
 
 #[tokio::test]
-async fn a_new_fragment_may_not_claim_rows_of_the_default_one() -> Result<()> {
-    let w = World::new().await?;
+async fn rejects_new_fragment_that_covers_rows_of_default_fragment() -> Result<()> {
+    let w = TestNode::new().await?;
     w.create(by_list(table("t", "id int key, region text"), "region")).await?;
     let rest = NewFragment { name: "t_rest".into(), bounds: FragmentBounds::Default, sites: vec![], adopted: None };
     w.ddl(CatalogCommand::CreateFragment { table: "t".into(), fragment: rest }).await?;

@@ -1,13 +1,13 @@
 //! Replica groups on each engine: crashes at every step of logging, committing and applying, locks lost with a
 //! connection, and a fenced driver.
 
+use crate::fixture::{self, list_fragment};
 use crate::rig::*;
-use crate::world::{self, list_fragment};
 use atoll_model::{CatalogCommand, ErrorKind, NewTable, OptionChange, SiteEngine, SqlType, Value};
 use atoll_node::Node;
-use atoll_ports::cluster::{Cluster, MoveOrder};
+use atoll_ports::cluster::{Cluster, MoveRequest};
 use atoll_ports::site::{BranchOptions, Isolation};
-use atoll_ports::verify::Verified;
+use atoll_ports::verify::VerifyEvent;
 use futures::TryStreamExt as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,27 +39,27 @@ fn rig(members: Members) -> TestResult<Rig> {
     rig.ddl(list_fragment("accounts", "accounts_home", &["home"], "home"))?;
     rig.ddl(list_fragment("accounts", "accounts_g", &["pa"], "g"))?;
     rig.run().block_on(async {
-        let txn = rig.node().begin(patient());
-        world::insert(&*txn, "accounts", [0, 1, 4].map(|id| account(id, EACH)).into()).await?;
+        let txn = rig.node().begin(long_lock_timeout());
+        fixture::insert(&*txn, "accounts", [0, 1, 4].map(|id| account(id, INITIAL_BALANCE)).into()).await?;
         txn.commit().await
     })?;
     Ok(rig)
 }
 
-async fn moved(node: Arc<Node>, isolation: Isolation, moves: &[(i32, i32)]) -> atoll_model::Result<()> {
-    let txn = node.begin(BranchOptions { isolation, ..patient() });
+async fn run_transfer(node: Arc<Node>, isolation: Isolation, moves: &[(i32, i32)]) -> atoll_model::Result<()> {
+    let txn = node.begin(BranchOptions { isolation, ..long_lock_timeout() });
     transfer(&*txn, moves).await?;
     txn.commit().await.map(drop)
 }
 
 fn assert_members_agree(run: &Run) -> TestResult {
-    let verified: Vec<Verified> =
+    let verified: Vec<VerifyEvent> =
         run.block_on(run.node.maintenance().verify(Some(vec!["accounts".into()])).try_collect())?;
-    assert!(matches!(verified.as_slice(), [Verified::Table(_)]), "{verified:?}");
+    assert!(matches!(verified.as_slice(), [VerifyEvent::Table(_)]), "{verified:?}");
     Ok(())
 }
 
-fn a_crash_at_any_step(members: Members) -> TestResult {
+fn crash_at_every_step(members: Members) -> TestResult {
     let mut rig = rig(members)?;
     // Cover a commit within the group, one across two participants, and a serializable one, which the member prepares.
     for (isolation, moves, all) in [
@@ -67,55 +67,55 @@ fn a_crash_at_any_step(members: Members) -> TestResult {
         (Isolation::ReadCommitted, [(0, -1), (1, 1)], [-1, 1, 0]),
         (Isolation::Serializable, [(1, -1), (4, 1)], [0, -1, 1]),
     ] {
-        let (mut step, mut after_the_answer) = (0, 0);
+        let (mut step, mut acknowledged_steps) = (0, 0);
         // Continue past the acknowledgement, because the three appliers commit after it.
-        while after_the_answer < 6 {
+        while acknowledged_steps < 6 {
             let (before, run) = (rig.balances()?, rig.run());
-            run.cut.arm(step);
+            run.faults.arm(step);
             let acknowledged = run.block_on(async {
-                let mut reached = std::pin::pin!(run.cut.reached());
+                let mut reached = std::pin::pin!(run.faults.reached());
                 tokio::select! {
-                    outcome = moved(run.node.clone(), isolation, &moves) => outcome?,
+                    outcome = run_transfer(run.node.clone(), isolation, &moves) => outcome?,
                     () = &mut reached => return Ok::<_, atoll_model::Error>(false),
                 }
                 reached.await;
                 Ok(true)
             })?;
-            let steps = run.cut.steps();
+            let steps = run.faults.steps();
             rig.restart()?;
             let moved: Vec<i32> = rig.balances()?.iter().zip(&before).map(|(a, b)| a - b).collect();
             assert!(moved == all || (!acknowledged && moved == [0; 3]), "{moved:?} after {steps:?}");
             assert_members_agree(rig.run())?;
-            (step, after_the_answer) = (step + 1, after_the_answer + usize::from(acknowledged));
+            (step, acknowledged_steps) = (step + 1, acknowledged_steps + usize::from(acknowledged));
         }
     }
-    rig.settle()
+    rig.wait_until_resolved()
 }
 
 #[test]
-fn a_crash_at_any_step_of_embedded_members() -> TestResult {
-    a_crash_at_any_step(Members::Embedded)
+fn survives_crash_at_any_step_with_embedded_members() -> TestResult {
+    crash_at_every_step(Members::Embedded)
 }
 
 #[test]
-fn a_crash_at_any_step_of_postgres_members() -> TestResult {
-    a_crash_at_any_step(Members::Of(Engine::Postgres))
+fn survives_crash_at_any_step_with_postgres_members() -> TestResult {
+    crash_at_every_step(Members::Of(Engine::Postgres))
 }
 
 #[test]
-fn a_crash_at_any_step_of_mariadb_members() -> TestResult {
-    a_crash_at_any_step(Members::Of(Engine::Maria))
+fn survives_crash_at_any_step_with_mariadb_members() -> TestResult {
+    crash_at_every_step(Members::Of(Engine::Maria))
 }
 
 /// The leader loses the first transaction's connection while its log entry is in flight. The second transaction then
 /// gets the row lock and reads the old row.
 #[test]
-fn no_update_is_lost_with_the_locks_of_a_connection() -> TestResult {
+fn no_lost_update_when_connection_loses_its_locks() -> TestResult {
     let rig = rig(Members::Of(Engine::Postgres))?;
     let (run, isolation) = (rig.run(), Isolation::ReadCommitted);
-    let first = run.node.begin(patient());
+    let first = run.node.begin(long_lock_timeout());
     run.block_on(transfer(&*first, &[(1, 1)]))?;
-    run.cut.pause_at(0);
+    run.faults.pause_at(0);
     let first = run.spawn(async move { first.commit().await });
     // Identify the backend as the only one that has written to two tables, for its row and its commit marker. A
     // statement that is only prepared also holds the lock, but runs immediately, so require some idle time.
@@ -133,52 +133,58 @@ fn no_update_is_lost_with_the_locks_of_a_connection() -> TestResult {
         TestResult::Ok(0)
     })?;
     assert_eq!(killed, 1);
-    let second = run.node.begin(patient());
+    let second = run.node.begin(long_lock_timeout());
     run.block_on(transfer(&*second, &[(1, 10)]))?;
     let second = run.spawn(async move { second.commit().await });
     run.block_on(async { tokio::time::sleep(Duration::from_millis(100)).await });
-    run.cut.go_on();
+    run.faults.resume();
     run.block_on(first)??;
     assert_eq!(run.block_on(second)?.map_err(|error| error.kind()), Err(ErrorKind::SerializationFailure));
-    run.block_on(moved(run.node.clone(), isolation, &[(1, 10)]))?;
-    assert_eq!(rig.balances()?, [EACH, EACH + 11, EACH]);
+    run.block_on(run_transfer(run.node.clone(), isolation, &[(1, 10)]))?;
+    assert_eq!(rig.balances()?, [INITIAL_BALANCE, INITIAL_BALANCE + 11, INITIAL_BALANCE]);
     assert_members_agree(run)
 }
 
 /// Starts a copy of the data directory while the original process keeps running.
-fn a_driver_that_was_replaced_changes_nothing(engine: Engine) -> TestResult {
+fn check_replaced_driver_is_fenced(engine: Engine) -> TestResult {
     let rig = rig(Members::Of(engine))?;
     let (old, isolation) = (rig.run(), Isolation::ReadCommitted);
-    let late = old.node.begin(patient());
+    let late = old.node.begin(long_lock_timeout());
     old.block_on(transfer(&*late, &[(1, 100)]))?;
-    let (_directory, new) = rig.twin()?;
-    new.block_on(moved(new.node.clone(), isolation, &[(4, 1)]))?;
+    let (_directory, new) = rig.start_on_copied_directory()?;
+    new.block_on(run_transfer(new.node.clone(), isolation, &[(4, 1)]))?;
     assert!(old.block_on(late.commit()).is_err());
-    new.block_on(moved(new.node.clone(), isolation, &[(1, -1)]))?;
-    assert_eq!(new.block_on(async { balances(&*new.node.begin(patient())).await })?, [EACH, EACH - 1, EACH + 1]);
+    new.block_on(run_transfer(new.node.clone(), isolation, &[(1, -1)]))?;
+    assert_eq!(
+        new.block_on(async { balances(&*new.node.begin(long_lock_timeout())).await })?,
+        [INITIAL_BALANCE, INITIAL_BALANCE - 1, INITIAL_BALANCE + 1]
+    );
     assert_members_agree(&new)?;
-    new.die();
+    new.crash();
     Ok(())
 }
 
 #[test]
-fn a_driver_that_was_replaced_changes_nothing_at_postgres() -> TestResult {
-    a_driver_that_was_replaced_changes_nothing(Engine::Postgres)
+fn replaced_driver_is_fenced_on_postgres() -> TestResult {
+    check_replaced_driver_is_fenced(Engine::Postgres)
 }
 
 #[test]
-fn a_driver_that_was_replaced_changes_nothing_at_mariadb() -> TestResult {
-    a_driver_that_was_replaced_changes_nothing(Engine::Maria)
+fn replaced_driver_is_fenced_on_mariadb() -> TestResult {
+    check_replaced_driver_is_fenced(Engine::Maria)
 }
 
 #[test]
-fn members_of_a_store_that_is_marked_stale_do_not_open_the_group() -> TestResult {
+fn group_stays_closed_when_all_members_are_marked_stale() -> TestResult {
     let mut rig = rig(Members::Embedded)?;
     rig.run().mark_group_members_stale()?;
     rig.restart()?;
     let is_reported = || {
         let groups = rig.run().block_on(rig.node().views().groups());
-        groups.iter().filter_map(|group| group.problem.as_ref()).any(|why| why.matches("has lost data").count() == 3)
+        groups
+            .iter()
+            .filter_map(|group| group.problem.as_ref())
+            .any(|problem| problem.matches("has lost data").count() == 3)
     };
     let deadline = Instant::now() + Duration::from_secs(30);
     while !is_reported() {
@@ -201,10 +207,10 @@ fn is_in_use(outcome: TestResult) -> bool {
 
 /// A site stores a fragment under its ID, so purging the old replica would delete the new one.
 #[test]
-fn no_copy_comes_to_a_site_that_has_yet_to_give_up_the_same_fragment() -> TestResult {
+fn rejects_replica_on_site_with_pending_purge_of_same_fragment() -> TestResult {
     let rig = rig(Members::Embedded)?;
     let move_to = |site: &str| {
-        let order = MoveOrder {
+        let order = MoveRequest {
             table: "accounts".into(),
             fragment: "accounts_g".into(),
             from: None,
@@ -213,23 +219,23 @@ fn no_copy_comes_to_a_site_that_has_yet_to_give_up_the_same_fragment() -> TestRe
         };
         TestResult::Ok(rig.run().block_on(rig.node().maintenance().move_fragment(order))?)
     };
-    let in_time = |what: &dyn Fn() -> TestResult| {
-        (0..200).any(|_| what().inspect_err(|_| std::thread::sleep(Duration::from_millis(50))).is_ok())
+    let eventually = |attempt: &dyn Fn() -> TestResult| {
+        (0..200).any(|_| attempt().inspect_err(|_| std::thread::sleep(Duration::from_millis(50))).is_ok())
     };
     rig.ddl(create_site("m4", None))?;
 
     // While an older transaction is open, nothing is purged.
-    let older = rig.node().begin(patient());
+    let older = rig.node().begin(long_lock_timeout());
     move_to("m4")?;
     assert!(is_in_use(set_members(&rig, "m4, m2, m3")));
     older.rollback();
-    assert!(in_time(&|| move_to("g")));
+    assert!(eventually(&|| move_to("g")));
 
     // The membership change and the move are in one transaction, so the change cannot have finished.
-    assert!(in_time(&|| {
+    assert!(eventually(&|| {
         rig.run().block_on(async {
             let (txn, changes) =
-                (rig.node().begin(patient()), vec![OptionChange::Set("members".into(), "m1, m2, m4".into())]);
+                (rig.node().begin(long_lock_timeout()), vec![OptionChange::Set("members".into(), "m1, m2, m4".into())]);
             txn.apply(CatalogCommand::AlterSite { name: "g".into(), changes }).await?;
             let (table, fragment) = ("accounts".into(), "accounts_g".into());
             let moved = txn.apply(CatalogCommand::BeginMove { table, fragment, from: None, to: "m3".into() }).await;
@@ -237,23 +243,23 @@ fn no_copy_comes_to_a_site_that_has_yet_to_give_up_the_same_fragment() -> TestRe
             Ok(txn.commit().await.map(drop)?)
         })
     }));
-    assert!(in_time(&|| move_to("m3")));
+    assert!(eventually(&|| move_to("m3")));
     std::thread::sleep(Duration::from_secs(2));
-    assert_eq!(rig.balances()?, [EACH; 3]);
+    assert_eq!(rig.balances()?, [INITIAL_BALANCE; 3]);
     Ok(())
 }
 
 #[test]
-fn keys_that_are_equal_and_not_the_same_bytes_are_one_key() -> TestResult {
+fn equal_keys_with_different_bytes_are_one_key() -> TestResult {
     let rig = rig(Members::Embedded)?;
-    let mut table = world::table("f", "id int key");
+    let mut table = fixture::table("f", "id int key");
     (table.sites, table.columns[0].ty) = (vec!["g".into()], SqlType::Float8);
     rig.ddl(CatalogCommand::CreateTable(Box::new(table)))?;
     rig.run().block_on(async {
-        let txn = rig.node().begin(patient());
+        let txn = rig.node().begin(long_lock_timeout());
         for key in [f64::NAN, 0.0] {
-            world::insert(&*txn, "f", vec![vec![Value::Float8(key)]]).await?;
-            world::update(&*txn, "f", vec![Value::Float8(key)], vec![Value::Float8(-key)]).await?;
+            fixture::insert(&*txn, "f", vec![vec![Value::Float8(key)]]).await?;
+            fixture::update(&*txn, "f", vec![Value::Float8(key)], vec![Value::Float8(-key)]).await?;
         }
         txn.commit().await
     })?;

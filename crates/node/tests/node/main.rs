@@ -3,6 +3,7 @@
 mod adoption;
 mod atomic;
 mod definitions;
+mod fixture;
 mod groups;
 mod leaderless;
 mod money;
@@ -11,5 +12,4 @@ mod rig;
 mod site_definitions;
 mod transactions;
 mod verify;
-mod world;
 mod writes;

@@ -2,8 +2,8 @@
 //! partial transfer.
 #![allow(clippy::print_stderr, reason = "a report for people")]
 
+use crate::fixture;
 use crate::rig::*;
-use crate::world;
 use atoll_model::{ErrorKind, Outcome};
 use atoll_ports::cluster::Cluster;
 use atoll_ports::site::{BranchOptions, Isolation};
@@ -18,7 +18,7 @@ over_engines!(
     rejects_inconsistent_late_snapshot,
 );
 
-const TOTAL: i32 = 3 * EACH;
+const TOTAL: i32 = 3 * INITIAL_BALANCE;
 
 /// Statistics of a run.
 #[derive(Default)]
@@ -27,12 +27,12 @@ struct Counts {
     moved: AtomicU64,
     read: AtomicU64,
     /// Reads that failed with a retryable error.
-    refused: AtomicU64,
+    rejected: AtomicU64,
     unknown: AtomicU64,
 }
 
 /// Returns true if the error is retryable or caused by a site that is down.
-fn passes(kind: ErrorKind) -> bool {
+fn is_retryable(kind: ErrorKind) -> bool {
     matches!(
         kind,
         ErrorKind::SerializationFailure
@@ -49,7 +49,7 @@ fn start(run: &Run, counts: &Arc<Counts>, isolation: Isolation) -> Vec<tokio::ta
         let (node, counts) = (run.node.clone(), counts.clone());
         tasks.push(run.spawn(async move {
             while !counts.stop.load(Ordering::Relaxed) {
-                let txn = node.begin(patient());
+                let txn = node.begin(long_lock_timeout());
                 let moving = async {
                     transfer(&*txn, &moves).await?;
                     txn.commit().await
@@ -59,7 +59,7 @@ fn start(run: &Run, counts: &Arc<Counts>, isolation: Isolation) -> Vec<tokio::ta
                     Err(e) if e.outcome() == Outcome::Indeterminate => {
                         counts.unknown.fetch_add(1, Ordering::Relaxed);
                     }
-                    Err(e) if passes(e.kind()) => tokio::time::sleep(Duration::from_millis(5)).await,
+                    Err(e) if is_retryable(e.kind()) => tokio::time::sleep(Duration::from_millis(5)).await,
                     Err(e) => return Err(format!("mover {at}: {e:?}")),
                 }
             }
@@ -70,7 +70,7 @@ fn start(run: &Run, counts: &Arc<Counts>, isolation: Isolation) -> Vec<tokio::ta
         let (node, counts) = (run.node.clone(), counts.clone());
         tasks.push(run.spawn(async move {
             while !counts.stop.load(Ordering::Relaxed) {
-                let txn = node.begin(BranchOptions { isolation, read_only: true, ..patient() });
+                let txn = node.begin(BranchOptions { isolation, read_only: true, ..long_lock_timeout() });
                 let reading = async {
                     let all = balances(&*txn).await?;
                     // At the stricter isolation levels, the next statement must see the same balances.
@@ -90,8 +90,8 @@ fn start(run: &Run, counts: &Arc<Counts>, isolation: Isolation) -> Vec<tokio::ta
                             return Err(format!("two snapshots: {read:?}"));
                         }
                     }
-                    Err(e) if passes(e.kind()) => {
-                        counts.refused.fetch_add(1, Ordering::Relaxed);
+                    Err(e) if is_retryable(e.kind()) => {
+                        counts.rejected.fetch_add(1, Ordering::Relaxed);
                         tokio::time::sleep(Duration::from_millis(2)).await;
                     }
                     Err(e) => return Err(format!("reader: {e:?}")),
@@ -108,7 +108,7 @@ fn end(rig: &Rig, counts: &Counts, tasks: Vec<tokio::task::JoinHandle<Result<(),
     for task in tasks {
         rig.run().block_on(task)??;
     }
-    rig.settle()?;
+    rig.wait_until_resolved()?;
     assert_eq!(rig.balances()?.iter().sum::<i32>(), TOTAL);
     let count = |n: &AtomicU64| n.load(Ordering::Relaxed);
     eprintln!(
@@ -116,7 +116,7 @@ fn end(rig: &Rig, counts: &Counts, tasks: Vec<tokio::task::JoinHandle<Result<(),
         count(&counts.moved),
         count(&counts.unknown),
         count(&counts.read),
-        count(&counts.refused)
+        count(&counts.rejected)
     );
     Ok(())
 }
@@ -162,7 +162,7 @@ fn money_is_conserved_across_crashes(engines: [Engine; 2]) -> TestResult {
         match round % 3 {
             2 => {
                 rig.restart()?;
-                rig.settle()?;
+                rig.wait_until_resolved()?;
                 assert_eq!(rig.balances()?.iter().sum::<i32>(), TOTAL);
             }
             at => {
@@ -183,14 +183,14 @@ fn rejects_inconsistent_late_snapshot(engines: [Engine; 2]) -> TestResult {
     rig.accounts()?;
     let node = rig.node();
     rig.run().block_on(async {
-        let reader = node.begin(BranchOptions { isolation: Isolation::RepeatableRead, ..patient() });
+        let reader = node.begin(BranchOptions { isolation: Isolation::RepeatableRead, ..long_lock_timeout() });
         reader.begin_statement().await?;
         let table = node.catalog().table("accounts").expect("the table was created").clone();
         let fragment = |at: usize| atoll_ports::cluster::FragmentRef { table: table.clone(), at };
-        let get = async |at: usize| reader.get(&fragment(at), &[world::int(at as i32)]).await;
+        let get = async |at: usize| reader.get(&fragment(at), &[fixture::int(at as i32)]).await;
         assert!(get(1).await?.is_some());
         for moves in [[(0, -1), (1, 1)], [(1, -1), (0, 1)]] {
-            let mover = node.begin(patient());
+            let mover = node.begin(long_lock_timeout());
             transfer(&*mover, &moves).await?;
             mover.commit().await?;
         }

@@ -1,11 +1,14 @@
 //! Online fragment moves lose and duplicate no rows. Covers embedded sites and external databases, crashes of the node
 //! and of a site, unique values, co-located tables and concurrent DDL.
 
+use crate::fixture::{
+    self, TestNode, by_list, derived, fully_replicated, index, int, list_fragment, ready_value, short_timeout_options,
+    table, text,
+};
 use crate::rig::*;
-use crate::world::{self, World, by_list, copies, derived, index, int, known, list_fragment, short, table, text};
 use atoll_model::{CatalogCommand, Error, ErrorKind, OnReplicaDown, Outcome, TableChange, Value};
 use atoll_node::Node;
-use atoll_ports::cluster::{Cluster, FragmentRef, MoveOrder};
+use atoll_ports::cluster::{Cluster, FragmentRef, MoveRequest};
 use atoll_ports::site::{BranchOptions, Isolation, LockMode, LockWait, RowChange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,8 +22,8 @@ over_engines!(
     stale_replica_catches_up,
 );
 
-fn order(fragment: &str, to: &str) -> MoveOrder {
-    MoveOrder { table: "t".into(), fragment: fragment.into(), from: None, to: to.into(), wait: true }
+fn order(fragment: &str, to: &str) -> MoveRequest {
+    MoveRequest { table: "t".into(), fragment: fragment.into(), from: None, to: to.into(), wait: true }
 }
 
 /// Returns a row with a key, the fragmentation value, a number and a unique number.
@@ -36,9 +39,9 @@ fn definition(sites: &[&str]) -> atoll_model::NewTable {
 
 /// Reads the rows of a table from any replica, as `id: (n, u)`.
 async fn stored(node: &Arc<Node>, name: &str) -> Result<BTreeMap<i32, (i32, i32)>, Error> {
-    let txn = node.begin(patient());
+    let txn = node.begin(long_lock_timeout());
     txn.begin_statement().await?;
-    let rows = world::rows(&*txn, name).await?;
+    let rows = fixture::rows(&*txn, name).await?;
     let parse = |row: &String| {
         let cells: Vec<i32> = row.split_whitespace().filter_map(|cell| cell.parse().ok()).collect();
         assert_eq!(cells.len(), 3, "{row}");
@@ -49,7 +52,7 @@ async fn stored(node: &Arc<Node>, name: &str) -> Result<BTreeMap<i32, (i32, i32)
     Ok(parsed)
 }
 
-fn may_pass(error: &Error) -> bool {
+fn is_retryable(error: &Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::SerializationFailure | ErrorKind::Deadlock | ErrorKind::LockTimeout | ErrorKind::SiteUnavailable
@@ -76,7 +79,7 @@ impl Writer {
                     self.rows = rows;
                     self.commits += 1;
                 }
-                Err(e) if may_pass(&e) && e.outcome() == Outcome::Determinate => {
+                Err(e) if is_retryable(&e) && e.outcome() == Outcome::Determinate => {
                     tokio::time::sleep(Duration::from_millis(2)).await;
                 }
                 Err(e) => return Err(e),
@@ -112,7 +115,7 @@ impl Writer {
                 changes.push(RowChange::Update { old: row(id, n, u), new: row(id, random, u) });
             }
         }
-        let txn = self.node.begin(BranchOptions { isolation: self.isolation, ..patient() });
+        let txn = self.node.begin(BranchOptions { isolation: self.isolation, ..long_lock_timeout() });
         let t = txn.catalog().table("t").expect("the table exists").clone();
         let keys: Vec<Vec<Value>> = changes
             .iter()
@@ -171,8 +174,8 @@ fn fill(rig: &Rig, rows: i32) -> TestResult<BTreeMap<i32, (i32, i32)>> {
     let node = rig.node().clone();
     rig.run().block_on(async {
         for from in (0..rows).step_by(200) {
-            let txn = node.begin(patient());
-            world::insert(&*txn, "t", (from..rows.min(from + 200)).map(|id| row(id, id, id)).collect()).await?;
+            let txn = node.begin(long_lock_timeout());
+            fixture::insert(&*txn, "t", (from..rows.min(from + 200)).map(|id| row(id, id, id)).collect()).await?;
             txn.commit().await?;
         }
         Ok((0..rows).map(|id| (id, (id, id))).collect())
@@ -198,11 +201,11 @@ fn move_with_concurrent_writers_preserves_rows(engines: [Engine; 2]) -> TestResu
     }
     stop.store(true, Ordering::Relaxed);
     let expected = join(&rig, tasks)?;
-    rig.settle()?;
+    rig.wait_until_resolved()?;
     let node = rig.node().clone();
     let found = rig.run().block_on(async move { stored(&node, "t").await })?;
     assert_eq!(found, expected);
-    let ended = known(rig.node().views().moves());
+    let ended = ready_value(rig.node().views().moves());
     assert_eq!(ended.iter().filter(|m| m.state == "done").count(), 3, "{ended:?}");
     // The old replicas on the other sites are purged.
     let deadline = Instant::now() + Duration::from_secs(20);
@@ -229,9 +232,9 @@ fn wait_until(what: &str, mut done: impl FnMut() -> bool) -> TestResult {
 fn begin_move(rig: &Rig) -> TestResult {
     let node = rig.node().clone();
     rig.run().block_on(async move {
-        node.maintenance().move_fragment(MoveOrder { wait: false, ..order("t_a", "pb") }).await
+        node.maintenance().move_fragment(MoveRequest { wait: false, ..order("t_a", "pb") }).await
     })?;
-    wait_until("some rows are copied", || known(rig.node().views().moves()).iter().any(|m| m.rows_written > 0))
+    wait_until("some rows are copied", || ready_value(rig.node().views().moves()).iter().any(|m| m.rows_written > 0))
 }
 
 fn move_resumes_after_crash(engines: [Engine; 2]) -> TestResult {
@@ -243,7 +246,7 @@ fn move_resumes_after_crash(engines: [Engine; 2]) -> TestResult {
     let node = rig.node().clone();
     let found = rig.run().block_on(async move { stored(&node, "t").await })?;
     assert_eq!(found, first);
-    let again = known(rig.node().views().moves());
+    let again = ready_value(rig.node().views().moves());
     assert!(again.iter().all(|m| m.state == "done"), "{again:?}");
     Ok(())
 }
@@ -257,7 +260,7 @@ fn move_waits_while_target_site_is_down(engines: [Engine; 2]) -> TestResult {
     let stop = Arc::<AtomicBool>::default();
     let tasks = writers(rig.run(), &first, &stop);
     wait_until("the replica is marked stale", || {
-        known(rig.node().views().moves()).iter().any(|m| m.state == "waiting for the site")
+        ready_value(rig.node().views().moves()).iter().any(|m| m.state == "waiting for the site")
     })?;
     std::thread::sleep(Duration::from_millis(300));
     assert_eq!(sites_of(rig.node()), ["pa"]);
@@ -265,7 +268,7 @@ fn move_waits_while_target_site_is_down(engines: [Engine; 2]) -> TestResult {
     wait_until("the replica serves", || sites_of(rig.node()) == ["pb"])?;
     stop.store(true, Ordering::Relaxed);
     let expected = join(&rig, tasks)?;
-    rig.settle()?;
+    rig.wait_until_resolved()?;
     let node = rig.node().clone();
     let found = rig.run().block_on(async move { stored(&node, "t").await })?;
     assert_eq!(found, expected);
@@ -274,7 +277,7 @@ fn move_waits_while_target_site_is_down(engines: [Engine; 2]) -> TestResult {
 
 fn stale_replica_catches_up(engines: [Engine; 2]) -> TestResult {
     let mut rig = Rig::of(engines)?;
-    let mut new = copies(definition(&["pa", "pb"]));
+    let mut new = fully_replicated(definition(&["pa", "pb"]));
     new.on_replica_down = OnReplicaDown::CatchUp;
     new.uniques.push(index(&["u"], true));
     rig.ddl(CatalogCommand::CreateTable(Box::new(new)))?;
@@ -285,14 +288,14 @@ fn stale_replica_catches_up(engines: [Engine; 2]) -> TestResult {
     wait_until("the replica is marked stale", || sites_of(rig.node()) == ["pb"])?;
     std::thread::sleep(Duration::from_millis(500));
     // The definition cannot be changed while one of the replicas is stale.
-    let refused = rig.ddl(CatalogCommand::CreateIndex { table: "t".into(), index: index(&["n"], false) });
-    let refused = refused.err().and_then(|e| e.downcast::<Error>().ok()).map(|e| e.kind());
-    assert_eq!(refused, Some(ErrorKind::NotInPrerequisiteState));
+    let rejected = rig.ddl(CatalogCommand::CreateIndex { table: "t".into(), index: index(&["n"], false) });
+    let rejected = rejected.err().and_then(|e| e.downcast::<Error>().ok()).map(|e| e.kind());
+    assert_eq!(rejected, Some(ErrorKind::NotInPrerequisiteState));
     rig.start_again(0)?;
     wait_until("both replicas serve", || sites_of(rig.node()).len() == 2)?;
     stop.store(true, Ordering::Relaxed);
     let expected = join(&rig, tasks)?;
-    rig.settle()?;
+    rig.wait_until_resolved()?;
     // Read the recovered replica alone.
     rig.crash(1);
     let node = rig.node().clone();
@@ -310,19 +313,19 @@ fn stale_replica_catches_up(engines: [Engine; 2]) -> TestResult {
 }
 
 #[test]
-fn without_catch_up_a_write_is_refused_while_a_site_is_down() -> TestResult {
+fn rejects_write_while_site_is_down_without_catch_up() -> TestResult {
     let mut rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
-    rig.ddl(CatalogCommand::CreateTable(Box::new(copies(definition(&["pa", "pb"])))))?;
+    rig.ddl(CatalogCommand::CreateTable(Box::new(fully_replicated(definition(&["pa", "pb"])))))?;
     let first = fill(&rig, 10)?;
     rig.crash(0);
     let node = rig.node().clone();
     for _ in 0..3 {
-        let refused = rig.run().block_on(async {
-            let txn = node.begin(patient());
-            world::insert(&*txn, "t", vec![row(100, 1, 100)]).await?;
+        let rejected = rig.run().block_on(async {
+            let txn = node.begin(long_lock_timeout());
+            fixture::insert(&*txn, "t", vec![row(100, 1, 100)]).await?;
             txn.commit().await
         });
-        assert_eq!(refused.map_err(|e| e.kind()), Err(ErrorKind::SiteUnavailable));
+        assert_eq!(rejected.map_err(|e| e.kind()), Err(ErrorKind::SiteUnavailable));
     }
     assert_eq!(sites_of(&node).len(), 2);
     rig.start_again(0)?;
@@ -339,8 +342,8 @@ fn without_catch_up_a_write_is_refused_while_a_site_is_down() -> TestResult {
     Ok(())
 }
 
-async fn embedded() -> atoll_model::Result<World> {
-    let world = World::new().await?;
+async fn embedded() -> atoll_model::Result<TestNode> {
+    let world = TestNode::new().await?;
     world.create(definition(&["s1", "s2", "s3"])).await?;
     world.ddl(list_fragment("t", "t_a", &["a"], "s1")).await?;
     world.ddl(list_fragment("t", "t_b", &["b"], "s2")).await?;
@@ -355,7 +358,7 @@ fn kind<T>(result: atoll_model::Result<T>) -> Option<ErrorKind> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn embedded_sites_exchange_fragments() -> atoll_model::Result<()> {
+async fn moves_fragments_between_embedded_sites() -> atoll_model::Result<()> {
     let world = embedded().await?;
     let before = world.rows("t").await?;
     world.node.maintenance().move_fragment(order("t_a", "s3")).await?;
@@ -382,10 +385,10 @@ async fn embedded_sites_exchange_fragments() -> atoll_model::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_move_is_cancelled_and_begun_again() -> atoll_model::Result<()> {
+async fn move_can_be_cancelled_and_restarted() -> atoll_model::Result<()> {
     let world = embedded().await?;
     // A transaction that has written to the table blocks the switch.
-    let writer = world.node.begin(patient());
+    let writer = world.node.begin(long_lock_timeout());
     let t = world.table("t");
     let node = world.node.clone();
     let moving = tokio::spawn(async move { node.maintenance().move_fragment(order("t_a", "s3")).await });
@@ -397,8 +400,8 @@ async fn a_move_is_cancelled_and_begun_again() -> atoll_model::Result<()> {
         Some(ErrorKind::SerializationFailure)
     );
     writer.rollback();
-    let writer = world.node.begin(patient());
-    world::insert(&*writer, "t", vec![row(9000, 1, 9000)]).await?;
+    let writer = world.node.begin(long_lock_timeout());
+    fixture::insert(&*writer, "t", vec![row(9000, 1, 9000)]).await?;
     let canceller = world.node.clone();
     let cancelling = tokio::spawn(async move { canceller.maintenance().cancel_move("t", "t_a").await });
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -424,7 +427,7 @@ async fn co_located_tables_move_together() -> atoll_model::Result<()> {
     world.create(derived(table("c", "cid int key, id int"), "t", "id")).await?;
     world.insert("c", (0..300).map(|id| vec![int(id), int(id)]).collect()).await?;
     let before = world.rows("c").await?;
-    let child = MoveOrder { table: "c".into(), fragment: "c_a".into(), from: None, to: "s3".into(), wait: true };
+    let child = MoveRequest { table: "c".into(), fragment: "c_a".into(), from: None, to: "s3".into(), wait: true };
     world.node.maintenance().move_fragment(child).await?;
     let catalog = world.node.catalog();
     for name in ["t", "c"] {
@@ -442,7 +445,7 @@ async fn co_located_tables_move_together() -> atoll_model::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn definitions_change_while_a_fragment_moves() -> atoll_model::Result<()> {
     let world = embedded().await?;
-    world.node.maintenance().move_fragment(MoveOrder { wait: false, ..order("t_a", "s3") }).await?;
+    world.node.maintenance().move_fragment(MoveRequest { wait: false, ..order("t_a", "s3") }).await?;
     let add = atoll_model::NewColumn {
         name: "extra".into(),
         ty: atoll_model::SqlType::Int4,
@@ -465,10 +468,10 @@ async fn definitions_change_while_a_fragment_moves() -> atoll_model::Result<()> 
         }
         false
     };
-    assert!(is_served_at("s3").await, "{:?}", known(world.node.views().moves()));
+    assert!(is_served_at("s3").await, "{:?}", ready_value(world.node.views().moves()));
     assert_eq!(world.rows("t").await?.len(), 2000);
     // A fragment that is truncated during a move continues to be moved.
-    world.node.maintenance().move_fragment(MoveOrder { wait: false, ..order("t_a", "s1") }).await?;
+    world.node.maintenance().move_fragment(MoveRequest { wait: false, ..order("t_a", "s1") }).await?;
     let truncate = CatalogCommand::Truncate { tables: vec!["t".into()], restart_identity: false };
     let mut emptied = world.ddl(truncate.clone()).await;
     for _ in 0..20 {
@@ -479,14 +482,14 @@ async fn definitions_change_while_a_fragment_moves() -> atoll_model::Result<()> 
     }
     emptied?;
     // Wait for the switch, because a concurrent statement would fail with 40001.
-    assert!(is_served_at("s1").await, "{:?}", known(world.node.views().moves()));
+    assert!(is_served_at("s1").await, "{:?}", ready_value(world.node.views().moves()));
     assert!(world.rows("t").await?.is_empty());
     world.insert("t", vec![]).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_locks_a_row_holds_the_switch_up() -> atoll_model::Result<()> {
+async fn row_lock_blocks_switch() -> atoll_model::Result<()> {
     let world = embedded().await?;
     let moved = |name: &str| {
         let catalog = world.node.catalog();
@@ -495,8 +498,8 @@ async fn who_locks_a_row_holds_the_switch_up() -> atoll_model::Result<()> {
     };
     let fragment = FragmentRef { table: world.table("t"), at: 0 };
     let holder = loop {
-        let holder = world.node.begin(patient());
-        world.node.maintenance().move_fragment(MoveOrder { wait: false, ..order("t_b", "s3") }).await?;
+        let holder = world.node.begin(long_lock_timeout());
+        world.node.maintenance().move_fragment(MoveRequest { wait: false, ..order("t_b", "s3") }).await?;
         // The catalog has changed since the holder began, but not this fragment.
         holder.lock(&fragment, &[vec![int(5)]], LockMode::Exclusive, LockWait::Wait).await?;
         if moved("t_b").as_deref() == Some("s2") {
@@ -515,13 +518,13 @@ async fn who_locks_a_row_holds_the_switch_up() -> atoll_model::Result<()> {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    panic!("{:?}", known(world.node.views().moves()));
+    panic!("{:?}", ready_value(world.node.views().moves()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_serving_copy_is_what_is_read() -> atoll_model::Result<()> {
+async fn read_with_outdated_catalog_fails_after_move() -> atoll_model::Result<()> {
     let world = embedded().await?;
-    let reader = world.node.begin(short());
+    let reader = world.node.begin(short_timeout_options());
     let old = world.table("t");
     world.node.maintenance().move_fragment(order("t_a", "s3")).await?;
     world.insert("t", vec![row(7000, 1, 7000)]).await?;

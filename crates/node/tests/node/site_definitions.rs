@@ -1,7 +1,9 @@
 //! DDL on tables with replicas on external databases takes effect both there and in the catalog, or in neither.
 
+use crate::fixture::{
+    self, derived, fully_replicated, index, insert, int, list_fragment, references, short_timeout_options, table, text,
+};
 use crate::rig::*;
-use crate::world::{self, copies, derived, index, insert, int, list_fragment, references, short, table, text};
 use atoll_model::ReferentialAction::NoAction;
 use atoll_model::{CatalogCommand, ErrorKind, NewColumn, OptionChange, SqlType, TableChange};
 use atoll_ports::cluster::Cluster;
@@ -40,16 +42,16 @@ fn tables_follow_their_definitions(engines: [Engine; 2]) -> TestResult {
     rig.ddl(add_column("extra"))?;
     let node = rig.node();
     rig.run().block_on(async {
-        let txn = node.begin(short());
+        let txn = node.begin(short_timeout_options());
         let row = |id: i32| [account(id, id), vec![int(8)]].concat();
         insert(&*txn, "accounts", vec![row(3), row(4), row(5)]).await?;
         txn.commit().await?;
-        let rows = world::rows(&*node.begin(short()), "accounts").await?;
+        let rows = fixture::rows(&*node.begin(short_timeout_options()), "accounts").await?;
         assert_eq!(rows.len(), 6);
         assert!(rows.iter().any(|row| row == "accounts_pa: 1 pa 1000 7"), "{rows:?}");
         assert!(rows.iter().any(|row| row == "accounts_pb: 5 pb 5 8"), "{rows:?}");
         // DDL and rows are rolled back together on all participants.
-        let txn = node.begin(short());
+        let txn = node.begin(short_timeout_options());
         txn.apply(add_column("more")).await?;
         insert(&*txn, "accounts", vec![[row(7), vec![int(1)]].concat()]).await?;
         txn.rollback();
@@ -76,11 +78,11 @@ fn a_crash_at_any_step_leaves_both_or_neither(engines: [Engine; 2]) -> TestResul
     for step in 0.. {
         let name = format!("t{step}");
         let run = rig.run();
-        run.cut.arm(step);
-        let (node, cut) = (run.node.clone(), run.cut.clone());
+        run.faults.arm(step);
+        let (node, cut) = (run.node.clone(), run.faults.clone());
         let table = name.clone();
         let acknowledged = run.block_on(async move {
-            let txn = node.begin(patient());
+            let txn = node.begin(long_lock_timeout());
             let making = async {
                 txn.apply(CatalogCommand::CreateTable(Box::new(accounts(&table)))).await?;
                 for site in ["pa", "pb"] {
@@ -94,19 +96,20 @@ fn a_crash_at_any_step_leaves_both_or_neither(engines: [Engine; 2]) -> TestResul
                 () = cut.reached() => Ok(false),
             }
         })?;
-        let whole = acknowledged && run.cut.steps().len() <= step;
+        let completed = acknowledged && run.faults.steps().len() <= step;
         rig.restart()?;
-        rig.settle()?;
-        let there = rig.node().catalog().table(&name).is_some();
-        assert!(there || !acknowledged, "{name}");
-        if there {
+        rig.wait_until_resolved()?;
+        let exists = rig.node().catalog().table(&name).is_some();
+        assert!(exists || !acknowledged, "{name}");
+        if exists {
             made += 1;
             let node = rig.node();
-            let rows = rig.run().block_on(async { world::rows(&*node.begin(short()), &name).await })?;
+            let rows =
+                rig.run().block_on(async { fixture::rows(&*node.begin(short_timeout_options()), &name).await })?;
             assert_eq!(rows, [format!("{name}_pa: 1 pa 1"), format!("{name}_pb: 2 pb 2")]);
         }
         assert_eq!((tables(&rig, 0)?, tables(&rig, 1)?), (made, made), "after step {step}");
-        if whole {
+        if completed {
             assert!(step >= 8 && made >= 2);
             return Ok(());
         }
@@ -117,26 +120,26 @@ fn a_crash_at_any_step_leaves_both_or_neither(engines: [Engine; 2]) -> TestResul
 /// With a foreign key across participants, a concurrent child insert and parent delete cannot both commit.
 fn foreign_keys_hold_between_participants(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
-    let mut parents = copies(table("parents", "id int key"));
+    let mut parents = fully_replicated(table("parents", "id int key"));
     parents.sites = vec!["home".into(), "pa".into()];
     rig.ddl(CatalogCommand::CreateTable(Box::new(parents)))?;
     let children = table("children", "id int key, parent int");
-    let mut children = copies(references(children, "parent", "parents", NoAction, NoAction));
+    let mut children = fully_replicated(references(children, "parent", "parents", NoAction, NoAction));
     children.sites = vec!["pa".into()];
     rig.ddl(CatalogCommand::CreateTable(Box::new(children)))?;
     let node = rig.node();
     rig.run().block_on(async {
         for id in 0..30 {
-            let txn = node.begin(patient());
+            let txn = node.begin(long_lock_timeout());
             insert(&*txn, "parents", vec![vec![int(id)]]).await?;
             txn.commit().await?;
-            let (adder, remover) = (node.begin(patient()), node.begin(patient()));
+            let (adder, remover) = (node.begin(long_lock_timeout()), node.begin(long_lock_timeout()));
             let add = async {
                 insert(&*adder, "children", vec![vec![int(id), int(id)]]).await?;
                 adder.commit().await
             };
             let remove = async {
-                world::delete(&*remover, "parents", vec![vec![int(id)]]).await?;
+                fixture::delete(&*remover, "parents", vec![vec![int(id)]]).await?;
                 remover.commit().await
             };
             let (added, removed) = tokio::join!(add, remove);
@@ -146,13 +149,13 @@ fn foreign_keys_hold_between_participants(engines: [Engine; 2]) -> TestResult {
         }
         Ok::<_, atoll_model::Error>(())
     })?;
-    rig.settle()
+    rig.wait_until_resolved()
 }
 
 /// A derived row is stored with its parent and moves with it, on any engine.
 fn rows_move_between_engines(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
-    let users = world::by_list(table("users", "uid text key, region text"), "region");
+    let users = fixture::by_list(table("users", "uid text key, region text"), "region");
     let users = atoll_model::NewTable { sites: vec!["home".into()], ..users };
     rig.ddl(CatalogCommand::CreateTable(Box::new(users)))?;
     rig.ddl(list_fragment("users", "users_h", &["h"], "home"))?;
@@ -160,17 +163,17 @@ fn rows_move_between_engines(engines: [Engine; 2]) -> TestResult {
     rig.ddl(CatalogCommand::CreateTable(Box::new(derived(table("reads", "rid int key, uid text"), "users", "uid"))))?;
     let node = rig.node();
     rig.run().block_on(async {
-        let txn = node.begin(short());
+        let txn = node.begin(short_timeout_options());
         insert(&*txn, "users", vec![vec![text("x"), text("h")], vec![text("y"), text("a")]]).await?;
         insert(&*txn, "reads", vec![vec![int(1), text("x")], vec![int(2), text("y")]]).await?;
         txn.commit().await?;
-        let txn = node.begin(short());
-        world::update(&*txn, "users", vec![text("x"), text("h")], vec![text("x"), text("a")]).await?;
+        let txn = node.begin(short_timeout_options());
+        fixture::update(&*txn, "users", vec![text("x"), text("h")], vec![text("x"), text("a")]).await?;
         txn.commit().await?;
-        let rows = world::rows(&*node.begin(short()), "reads").await?;
+        let rows = fixture::rows(&*node.begin(short_timeout_options()), "reads").await?;
         assert_eq!(rows, ["reads_a: 1 x", "reads_a: 2 y"]);
         let again = async {
-            let txn = node.begin(short());
+            let txn = node.begin(short_timeout_options());
             insert(&*txn, "users", vec![vec![text("y"), text("h")]]).await
         };
         assert_eq!(
@@ -180,7 +183,7 @@ fn rows_move_between_engines(engines: [Engine; 2]) -> TestResult {
         );
         Ok::<_, atoll_model::Error>(())
     })?;
-    rig.settle()
+    rig.wait_until_resolved()
 }
 
 fn alter(site: &str, changes: Vec<OptionChange>) -> CatalogCommand {
@@ -198,12 +201,12 @@ fn sites_are_altered() -> TestResult {
     rig.accounts()?;
     let url = rig.databases[0].url();
     let elsewhere = rig.databases[1].url();
-    let refused = |changes: Vec<OptionChange>| -> TestResult<atoll_model::Error> {
+    let rejected = |changes: Vec<OptionChange>| -> TestResult<atoll_model::Error> {
         let error = rig.ddl(alter("pa", changes)).err().ok_or("the command was accepted")?;
         Ok(*error.downcast::<atoll_model::Error>()?)
     };
     let add = |option: &str, value: &str| OptionChange::Add(option.into(), value.into());
-    for (changes, kind, says) in [
+    for (changes, kind, expected) in [
         (vec![set("pool_size", "4".into())], ErrorKind::UndefinedObject, "option \"pool_size\" not found"),
         (vec![add("url", "x")], ErrorKind::DuplicateObject, "option \"url\" provided more than once"),
         (vec![OptionChange::Drop("url".into())], ErrorKind::InvalidParameterValue, "option \"url\" is required"),
@@ -212,17 +215,17 @@ fn sites_are_altered() -> TestResult {
         (vec![set("url", elsewhere)], ErrorKind::UndefinedTable, "site \"pa\" does not have fragment \"accounts_pa\""),
         (vec![add("schema", "other")], ErrorKind::UndefinedTable, "does not have fragment"),
     ] {
-        let error = refused(changes)?;
-        assert!(error.kind() == kind && error.message().contains(says), "{error:?}");
+        let error = rejected(changes)?;
+        assert!(error.kind() == kind && error.message().contains(expected), "{error:?}");
     }
     let named = format!("{url}?application_name=altered");
     rig.ddl(alter("pa", vec![set("url", named), add("pool_size", "3")]))?;
-    assert_eq!(rig.balances()?, [EACH; 3]);
+    assert_eq!(rig.balances()?, [INITIAL_BALANCE; 3]);
     let connections = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'altered'";
     let altered = |rig: &Rig| rig.control.block_on(rig.databases[0].number(connections));
     assert!(altered(&rig)? > 0);
     rig.restart()?;
-    assert_eq!(rig.balances()?, [EACH; 3]);
+    assert_eq!(rig.balances()?, [INITIAL_BALANCE; 3]);
     assert!(altered(&rig)? > 0);
     let site = rig.node().catalog().site("pa").map(|site| format!("{site:?}")).unwrap_or_default();
     assert!(site.contains("url") && !site.contains("altered"), "{site}");
@@ -251,8 +254,8 @@ fn tables_of_a_site_are_described() -> TestResult {
             node.sites().site_tables(site, "atoll").await,
         )
     });
-    for refused in [missing, own] {
-        assert_eq!(refused.err().map(|e| e.kind()), Some(ErrorKind::InvalidSchema));
+    for rejected in [missing, own] {
+        assert_eq!(rejected.err().map(|e| e.kind()), Some(ErrorKind::InvalidSchema));
     }
     let tables = tables?;
     assert_eq!(tables.iter().map(|t| t.name.as_str()).collect::<Vec<_>>(), ["customers", "orders"]);
@@ -264,7 +267,9 @@ fn tables_of_a_site_are_described() -> TestResult {
     assert_eq!((column("id")?.default.as_ref(), column("since")?.default.as_deref()), (None, Some("CURRENT_DATE")));
     assert_eq!((column("email")?.ty.clone(), column("email")?.not_null), (Some(SqlType::Varchar(Some(80))), true));
     assert_eq!((column("place")?.ty.clone(), column("place")?.declared.as_str()), (None, "point"));
-    assert!(tables[1].key.is_none() && tables[1].columns[1].problem.is_some_and(|why| why.contains("generates")));
+    assert!(
+        tables[1].key.is_none() && tables[1].columns[1].problem.is_some_and(|problem| problem.contains("generates"))
+    );
     Ok(())
 }
 
@@ -289,8 +294,8 @@ fn tables_of_mariadb_are_described() -> TestResult {
             node.sites().site_tables(site, "mysql").await,
         )
     });
-    for refused in [missing, own] {
-        assert_eq!(refused.err().map(|e| e.kind()), Some(ErrorKind::InvalidSchema));
+    for rejected in [missing, own] {
+        assert_eq!(rejected.err().map(|e| e.kind()), Some(ErrorKind::InvalidSchema));
     }
     let tables = tables?;
     assert_eq!(tables.iter().map(|t| t.name.as_str()).collect::<Vec<_>>(), ["customers"]);

@@ -1,7 +1,7 @@
 //! Monitoring and manual resolution of distributed transactions.
 
+use crate::fixture::{self, int, list_fragment, ready_value, short_timeout_options, text};
 use crate::rig::*;
-use crate::world::{self, int, known, list_fragment, short, text};
 use atoll_model::{CatalogCommand, Error, ErrorKind, FragmentBounds, NewFragment};
 use atoll_ports::cluster::{Cluster, TransactionState};
 use atoll_ports::site::{BranchOptions, ReadConsistency};
@@ -14,16 +14,16 @@ fn at_site(rig: &Rig, at: usize, sql: &str) -> TestResult {
 fn move_one(rig: &Rig, from: i32, to: i32) -> atoll_model::Result<()> {
     let node = rig.node().clone();
     rig.run().block_on(async {
-        let txn = node.begin(patient());
+        let txn = node.begin(long_lock_timeout());
         transfer(&*txn, &[(from, -1), (to, 1)]).await?;
         txn.commit().await.map(|_| ())
     })
 }
 
 /// Waits for the background work that follows a commit.
-fn eventually(what: impl Fn() -> bool) -> TestResult {
+fn eventually(condition: impl Fn() -> bool) -> TestResult {
     for _ in 0..200 {
-        if what() {
+        if condition() {
             return Ok(());
         }
         std::thread::sleep(Duration::from_millis(50));
@@ -32,16 +32,16 @@ fn eventually(what: impl Fn() -> bool) -> TestResult {
 }
 
 #[test]
-fn the_log_tells_how_transactions_have_ended() -> TestResult {
+fn transaction_log_records_outcomes() -> TestResult {
     let mut rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
     rig.accounts()?;
-    let before = known(rig.node().views().transactions_log()).len();
+    let before = ready_value(rig.node().views().transactions_log()).len();
     move_one(&rig, 0, 1)?;
     move_one(&rig, 1, 2)?;
     // A single-site transaction does not involve the coordinator and is not logged.
     move_one(&rig, 1, 1)?;
-    eventually(|| known(rig.node().views().transactions_log()).len() == before + 2)?;
-    let log = known(rig.node().views().transactions_log());
+    eventually(|| ready_value(rig.node().views().transactions_log()).len() == before + 2)?;
+    let log = ready_value(rig.node().views().transactions_log());
     assert_eq!(log[0].participants, ["pa", "pb"]);
     assert_eq!(log[1].participants, ["embedded", "pa"]);
     assert!(log.iter().all(|t| t.committed && t.reason.is_none() && t.began.is_some_and(|began| began <= t.ended)));
@@ -54,28 +54,28 @@ fn the_log_tells_how_transactions_have_ended() -> TestResult {
     // The crash came before anything was prepared, so there was nothing to resolve.
     std::thread::sleep(Duration::from_millis(500));
     let names =
-        |rig: &Rig| known(rig.node().views().transactions_log()).into_iter().map(|t| t.name).collect::<Vec<_>>();
+        |rig: &Rig| ready_value(rig.node().views().transactions_log()).into_iter().map(|t| t.name).collect::<Vec<_>>();
     let before = names(&rig);
     rig.restart()?;
     assert_eq!(names(&rig), before);
-    rig.settle()
+    rig.wait_until_resolved()
 }
 
 #[test]
-fn a_commit_is_seen_while_it_is_under_way() -> TestResult {
+fn commit_in_progress_is_visible() -> TestResult {
     let rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
     rig.accounts()?;
     let run = rig.run();
-    run.cut.pause_before("before finish");
+    run.faults.pause_before("before finish");
     let node = rig.node().clone();
     let committing = run.spawn(async move {
-        let txn = node.begin(patient());
+        let txn = node.begin(long_lock_timeout());
         transfer(&*txn, &[(1, -1), (2, 1)]).await?;
         txn.commit().await
     });
-    run.block_on(run.cut.reached());
+    run.block_on(run.faults.reached());
     let node = rig.node();
-    let shown: Vec<_> = known(node.views().transactions()).into_iter().filter(|t| t.name.is_some()).collect();
+    let shown: Vec<_> = ready_value(node.views().transactions()).into_iter().filter(|t| t.name.is_some()).collect();
     assert_eq!(shown.len(), 1, "{shown:?}");
     assert_eq!(
         (shown[0].state, shown[0].participants.clone()),
@@ -89,29 +89,29 @@ fn a_commit_is_seen_while_it_is_under_way() -> TestResult {
     );
     assert!(in_doubt.iter().all(|b| b.branch.as_ref().is_some_and(|b| b.since.is_some())));
     let name = shown[0].name.clone().unwrap_or_default();
-    let refused = run.block_on(node.maintenance().resolve(&name, true)).err().map(|e| e.kind());
-    assert_eq!(refused, Some(ErrorKind::NotInPrerequisiteState));
-    run.cut.go_on();
+    let rejected = run.block_on(node.maintenance().resolve(&name, true)).err().map(|e| e.kind());
+    assert_eq!(rejected, Some(ErrorKind::NotInPrerequisiteState));
+    run.faults.resume();
     run.block_on(committing)??;
-    eventually(|| known(node.views().transactions()).is_empty())?;
+    eventually(|| ready_value(node.views().transactions()).is_empty())?;
     assert!(run.block_on(node.views().in_doubt()).is_empty());
-    assert_eq!(rig.balances()?, [EACH, EACH - 1, EACH + 1]);
+    assert_eq!(rig.balances()?, [INITIAL_BALANCE, INITIAL_BALANCE - 1, INITIAL_BALANCE + 1]);
     Ok(())
 }
 
 #[test]
-fn what_nobody_decides_is_resolved_by_hand() -> TestResult {
+fn resolves_orphaned_transactions_manually() -> TestResult {
     let mut rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
     rig.accounts()?;
     let node = rig.node().clone();
-    eventually(|| !known(node.views().transactions_log()).is_empty())?;
+    eventually(|| !ready_value(node.views().transactions_log()).is_empty())?;
     // The name has the form `atoll_<cluster>_…`.
-    let name = known(node.views().transactions_log())[0].name.clone();
+    let name = ready_value(node.views().transactions_log())[0].name.clone();
     let cluster = name.split('_').nth(1).ok_or("no cluster")?.to_owned();
     let site = node.catalog().site("pa").map(|s| s.id.0).ok_or("no site")?;
     at_site(&rig, 0, "CREATE TABLE marks (name text)")?;
-    let prepare = |whose: &str, mark: &str| {
-        let sql = format!("BEGIN; INSERT INTO marks VALUES ('{mark}'); PREPARE TRANSACTION 'atoll_{whose}_{site}'");
+    let prepare = |owner: &str, mark: &str| {
+        let sql = format!("BEGIN; INSERT INTO marks VALUES ('{mark}'); PREPARE TRANSACTION 'atoll_{owner}_{site}'");
         at_site(&rig, 0, &sql)
     };
     let other_node = format!("{cluster}_7-1_5");
@@ -144,7 +144,7 @@ fn what_nobody_decides_is_resolved_by_hand() -> TestResult {
     assert_eq!(resolve("atoll_00000000000000ff_1-1_5", false), Ok(1));
     let marks = "SELECT count(*) FROM marks WHERE name = 'other node'";
     assert_eq!(rig.control.block_on(rig.databases[0].number(marks))?, 1);
-    assert_eq!(known(node.views().transactions_log())[0].reason.as_deref(), Some("resolved by hand"));
+    assert_eq!(ready_value(node.views().transactions_log())[0].reason.as_deref(), Some("resolved by hand"));
     at_site(&rig, 0, "ROLLBACK PREPARED 'atoll_what'")?;
 
     // An unreachable site is reported, and nothing is resolved while it is down.
@@ -156,15 +156,15 @@ fn what_nobody_decides_is_resolved_by_hand() -> TestResult {
         shown.len() == 1 && shown[0].site == "pb" && shown[0].problem.is_some() && shown[0].branch.is_none(),
         "{shown:?}"
     );
-    let refused = rig.run().block_on(node.maintenance().resolve(&format!("atoll_{earlier}"), false));
-    assert_eq!(refused.err().map(|e| e.kind()), Some(ErrorKind::SiteUnavailable));
+    let rejected = rig.run().block_on(node.maintenance().resolve(&format!("atoll_{earlier}"), false));
+    assert_eq!(rejected.err().map(|e| e.kind()), Some(ErrorKind::SiteUnavailable));
     Ok(())
 }
 
 /// Single-site transactions work. A distributed one is rejected with the site's name and a hint, and the rejection is
 /// logged.
 #[test]
-fn a_server_without_prepared_transactions() -> TestResult {
+fn server_without_prepared_transactions_allows_only_single_site_writes() -> TestResult {
     let rig = Rig::with(&["max_prepared_transactions=0"], &["max_prepared_transactions=50"])?;
     at_site(
         &rig,
@@ -172,7 +172,7 @@ fn a_server_without_prepared_transactions() -> TestResult {
         "CREATE TABLE kept (region text, id int, PRIMARY KEY (region, id)); INSERT INTO kept VALUES ('pa', 1)",
     )?;
     // The key includes the fragmentation column, so no other fragment must be locked.
-    let mut kept = world::by_list(world::table("kept", "region text key, id int key"), "region");
+    let mut kept = fixture::by_list(fixture::table("kept", "region text key, id int key"), "region");
     kept.sites = vec!["home".into()];
     rig.ddl(CatalogCommand::CreateTable(Box::new(kept)))?;
     let fragment = NewFragment {
@@ -189,8 +189,8 @@ fn a_server_without_prepared_transactions() -> TestResult {
     let insert = |rows: &[(&str, i32)]| {
         let rows = rows.iter().map(|(region, id)| vec![text(region), int(*id)]).collect();
         rig.run().block_on(async {
-            let txn = node.begin(short());
-            world::insert(&*txn, "kept", rows).await?;
+            let txn = node.begin(short_timeout_options());
+            fixture::insert(&*txn, "kept", rows).await?;
             txn.commit().await.map(|_| ())
         })
     };
@@ -200,45 +200,45 @@ fn a_server_without_prepared_transactions() -> TestResult {
     assert_eq!(error.kind(), ErrorKind::NotInPrerequisiteState);
     assert_eq!(error.message(), "prepared transactions are disabled at site \"pa\"");
     assert!(error.hint_text().is_some_and(|hint| hint.contains("max_prepared_transactions")));
-    let rows = rig.run().block_on(async { world::rows(&*node.begin(short()), "kept").await })?;
+    let rows = rig.run().block_on(async { fixture::rows(&*node.begin(short_timeout_options()), "kept").await })?;
     assert_eq!(rows.len(), 5, "{rows:?}");
     eventually(|| {
-        let log = known(node.views().transactions_log());
+        let log = ready_value(node.views().transactions_log());
         log[0].participants == ["embedded", "pa"]
             && !log[0].committed
             && log[0].reason.as_deref() == Some("55000: prepared transactions are disabled at site \"pa\"")
     })?;
     // Creating a table there is a distributed transaction between the site and the catalog.
-    let mut there = world::copies(world::table("there", "id int key"));
+    let mut there = fixture::fully_replicated(fixture::table("there", "id int key"));
     there.sites = vec!["pa".into()];
-    let refused = rig.ddl(CatalogCommand::CreateTable(Box::new(there))).err().ok_or("the table was created")?;
-    assert!(refused.to_string().contains("prepared transactions are disabled at site \"pa\""), "{refused}");
-    rig.settle()
+    let rejected = rig.ddl(CatalogCommand::CreateTable(Box::new(there))).err().ok_or("the table was created")?;
+    assert!(rejected.to_string().contains("prepared transactions are disabled at site \"pa\""), "{rejected}");
+    rig.wait_until_resolved()
 }
 
 /// With `Site`, each site responds immediately with its own state. With `Cluster`, a read waits for a commit in
 /// progress.
 #[test]
-fn what_reads_promise_is_chosen() -> TestResult {
+fn read_consistency_controls_waiting_for_commits() -> TestResult {
     let rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
     rig.accounts()?;
     let run = rig.run();
-    run.cut.pause_before("before finish");
+    run.faults.pause_before("before finish");
     let node = rig.node().clone();
     let committing = run.spawn(async move {
-        let txn = node.begin(patient());
+        let txn = node.begin(long_lock_timeout());
         transfer(&*txn, &[(1, -1), (2, 1)]).await?;
         txn.commit().await
     });
-    run.block_on(run.cut.reached());
+    run.block_on(run.faults.reached());
     let read = |read_consistency, wait: u64| {
-        let txn = rig.node().begin(BranchOptions { read_consistency, ..patient() });
+        let txn = rig.node().begin(BranchOptions { read_consistency, ..long_lock_timeout() });
         run.block_on(async { tokio::time::timeout(Duration::from_millis(wait), balances(&*txn)).await })
     };
     assert!(read(ReadConsistency::Cluster, 1000).is_err(), "the read did not wait for the commit");
-    assert_eq!(read(ReadConsistency::Site, 8000)??, [EACH; 3]);
-    run.cut.go_on();
+    assert_eq!(read(ReadConsistency::Site, 8000)??, [INITIAL_BALANCE; 3]);
+    run.faults.resume();
     run.block_on(committing)??;
-    assert_eq!(read(ReadConsistency::Cluster, 8000)??, [EACH, EACH - 1, EACH + 1]);
-    rig.settle()
+    assert_eq!(read(ReadConsistency::Cluster, 8000)??, [INITIAL_BALANCE, INITIAL_BALANCE - 1, INITIAL_BALANCE + 1]);
+    rig.wait_until_resolved()
 }

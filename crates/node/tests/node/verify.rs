@@ -1,11 +1,11 @@
 //! Tests that VERIFY reports every change made directly at a site, and nothing else.
 
+use crate::fixture::{self, derived, fully_replicated, insert, int, table, text};
 use crate::rig::database::Database;
 use crate::rig::*;
-use crate::world::{self, copies, derived, insert, int, table, text};
 use atoll_model::{CatalogCommand, Error, ErrorKind, NewTable, SqlType, TableChange, Value};
 use atoll_ports::cluster::Cluster;
-use atoll_ports::verify::{Finding, FindingKind, Summary, Verified};
+use atoll_ports::verify::{Finding, FindingKind, Summary, VerifyEvent};
 use futures::TryStreamExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -28,33 +28,33 @@ over_engines!(
 /// Runs VERIFY and returns its findings and per-table summaries.
 fn verify(rig: &Rig, tables: Option<&[&str]>) -> TestResult<(Vec<Finding>, Vec<Summary>)> {
     let tables = tables.map(|tables| tables.iter().map(|t| (*t).to_owned()).collect());
-    let all: Vec<Verified> = rig.run().block_on(rig.node().maintenance().verify(tables).try_collect())?;
+    let all: Vec<VerifyEvent> = rig.run().block_on(rig.node().maintenance().verify(tables).try_collect())?;
     let (mut findings, mut summaries) = (vec![], vec![]);
     for verified in all {
         match verified {
-            Verified::Finding(finding) => findings.push(finding),
-            Verified::Table(summary) => summaries.push(summary),
+            VerifyEvent::Finding(finding) => findings.push(finding),
+            VerifyEvent::Table(summary) => summaries.push(summary),
         }
     }
     Ok((findings, summaries))
 }
 
 /// Formats findings as `site kind object rows`.
-fn shown(findings: &[Finding]) -> Vec<String> {
-    let mut shown: Vec<String> = findings
+fn format_findings(findings: &[Finding]) -> Vec<String> {
+    let mut lines: Vec<String> = findings
         .iter()
         .map(|f| {
             let rows = f.rows.map_or("-".into(), |rows| rows.to_string());
             format!("{} {} {} {rows}", f.site, f.kind.name(), f.object.as_deref().unwrap_or("-"))
         })
         .collect();
-    shown.sort();
-    shown
+    lines.sort();
+    lines
 }
 
 /// Defines a table with a replica on every site.
 fn replicated(columns: &str) -> NewTable {
-    let mut table = copies(table("c", columns));
+    let mut table = fully_replicated(table("c", columns));
     table.sites = vec!["home".into(), "pa".into(), "pb".into()];
     table
 }
@@ -64,7 +64,7 @@ fn row(id: i32) -> Vec<Value> {
 }
 
 /// Creates table `c` with the rows 1 to `rows`.
-fn filled(rig: &Rig, rows: i32) -> TestResult {
+fn create_filled_table(rig: &Rig, rows: i32) -> TestResult {
     rig.ddl(CatalogCommand::CreateTable(Box::new(replicated("id int key, n int, t text"))))?;
     add(rig, "c", (1..=rows).map(row).collect())
 }
@@ -72,7 +72,7 @@ fn filled(rig: &Rig, rows: i32) -> TestResult {
 fn add(rig: &Rig, table: &str, rows: Vec<Vec<Value>>) -> TestResult {
     let node = rig.node();
     rig.run().block_on(async {
-        let txn = node.begin(patient());
+        let txn = node.begin(long_lock_timeout());
         insert(&*txn, table, rows).await?;
         txn.commit().await?;
         Ok(())
@@ -85,7 +85,7 @@ fn is_maria(rig: &Rig, at: usize) -> bool {
 
 /// Runs SQL directly on an external database, bypassing Atoll. `@f` stands for the fragment's table and `@name` for a
 /// column.
-fn behind(rig: &Rig, at: usize, table: &str, fragment: usize, sql: &str) -> TestResult {
+fn run_directly(rig: &Rig, at: usize, table: &str, fragment: usize, sql: &str) -> TestResult {
     let catalog = rig.node().catalog();
     let table = catalog.table(table).ok_or("no such table")?;
     let maria = is_maria(rig, at);
@@ -100,7 +100,7 @@ fn behind(rig: &Rig, at: usize, table: &str, fragment: usize, sql: &str) -> Test
 
 fn concurrent_writes_cause_no_findings(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
-    filled(&rig, 200)?;
+    create_filled_table(&rig, 200)?;
     rig.accounts()?;
     let (stop, commits) = (Arc::<AtomicBool>::default(), Arc::<AtomicU32>::default());
     let mut writers = vec![];
@@ -114,9 +114,9 @@ fn concurrent_writes_cause_no_findings(engines: [Engine; 2]) -> TestResult {
                 let at = n % rows.len();
                 let mut new = rows[at].clone();
                 new[1] = int(n as i32);
-                let txn = node.begin(patient());
+                let txn = node.begin(long_lock_timeout());
                 let changed = async {
-                    world::update(&*txn, "c", rows[at].clone(), new.clone()).await?;
+                    fixture::update(&*txn, "c", rows[at].clone(), new.clone()).await?;
                     insert(&*txn, "c", vec![row(1000 * first + n as i32)]).await?;
                     transfer(&*txn, &[(1, 1), (2, -1)]).await?;
                     txn.commit().await
@@ -133,8 +133,8 @@ fn concurrent_writes_cause_no_findings(engines: [Engine; 2]) -> TestResult {
         let (findings, summaries) = verify(&rig, None)?;
         assert_eq!(findings, vec![]);
         let of = |name: &str| summaries.iter().find(|s| s.table == name).cloned().unwrap_or_default();
-        assert_eq!((of("accounts").fragments, of("accounts").copies, of("accounts").compared), (3, 3, 0));
-        assert_eq!((of("c").fragments, of("c").copies, of("c").findings), (1, 3, 0));
+        assert_eq!((of("accounts").fragments, of("accounts").replicas, of("accounts").compared), (3, 3, 0));
+        assert_eq!((of("c").fragments, of("c").replicas, of("c").findings), (1, 3, 0));
         compared += of("c").compared;
     }
     stop.store(true, Ordering::Relaxed);
@@ -148,20 +148,20 @@ fn concurrent_writes_cause_no_findings(engines: [Engine; 2]) -> TestResult {
 
 fn reports_changed_rows(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
-    filled(&rig, 50)?;
-    behind(&rig, 0, "c", 0, "UPDATE @f SET @t = CONCAT(@t, ' ') WHERE @id = 7")?;
-    behind(&rig, 0, "c", 0, "UPDATE @f SET @n = NULL WHERE @id IN (8, 9)")?;
-    behind(&rig, 0, "c", 0, "DELETE FROM @f WHERE @id = 20")?;
-    behind(&rig, 1, "c", 0, "INSERT INTO @f (@id, @n, @t) VALUES (-1, 0, NULL)")?;
+    create_filled_table(&rig, 50)?;
+    run_directly(&rig, 0, "c", 0, "UPDATE @f SET @t = CONCAT(@t, ' ') WHERE @id = 7")?;
+    run_directly(&rig, 0, "c", 0, "UPDATE @f SET @n = NULL WHERE @id IN (8, 9)")?;
+    run_directly(&rig, 0, "c", 0, "DELETE FROM @f WHERE @id = 20")?;
+    run_directly(&rig, 1, "c", 0, "INSERT INTO @f (@id, @n, @t) VALUES (-1, 0, NULL)")?;
     let (findings, summaries) = verify(&rig, Some(&["c"]))?;
     assert_eq!(
-        shown(&findings),
+        format_findings(&findings),
         ["pa different (id)=(7) (id)=(8) (id)=(9) 3", "pa missing (id)=(20) 1", "pb extra (id)=(-1) 1"]
     );
     let different = findings.iter().find(|f| f.kind == FindingKind::Different).ok_or("no finding of kind Different")?;
     assert_eq!(different.detail, "n, t different in the replica on site \"home\", which matches 1 of 3 replicas");
     assert_eq!((different.table.as_deref(), different.fragment.is_some()), (Some("c"), true));
-    assert_eq!((summaries[0].copies, summaries[0].compared, summaries[0].findings), (3, 50 + 49 + 51, 3));
+    assert_eq!((summaries[0].replicas, summaries[0].compared, summaries[0].findings), (3, 50 + 49 + 51, 3));
 
     // The replica that disagrees with the other two is reported, regardless of its site.
     for sql in [
@@ -169,10 +169,10 @@ fn reports_changed_rows(engines: [Engine; 2]) -> TestResult {
         "UPDATE @f SET @n = @id * 10 WHERE @id IN (8, 9)",
         "INSERT INTO @f (@id, @n, @t) VALUES (20, 200, 't20')",
     ] {
-        behind(&rig, 0, "c", 0, sql)?;
+        run_directly(&rig, 0, "c", 0, sql)?;
     }
-    assert_eq!(shown(&verify(&rig, None)?.0), ["pb extra (id)=(-1) 1"]);
-    behind(&rig, 1, "c", 0, "DELETE FROM @f WHERE @id = -1")?;
+    assert_eq!(format_findings(&verify(&rig, None)?.0), ["pb extra (id)=(-1) 1"]);
+    run_directly(&rig, 1, "c", 0, "DELETE FROM @f WHERE @id = -1")?;
     assert_eq!(verify(&rig, None)?.0, vec![]);
     let unknown = rig.run().block_on(rig.node().maintenance().verify(Some(vec!["x".into()])).try_collect::<Vec<_>>());
     assert_eq!(unknown.err().map(|e| e.kind()), Some(ErrorKind::UndefinedTable));
@@ -181,13 +181,13 @@ fn reports_changed_rows(engines: [Engine; 2]) -> TestResult {
 
 fn finds_few_differences_in_large_table(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
-    filled(&rig, 20_000)?;
-    behind(&rig, 0, "c", 0, "UPDATE @f SET @n = -@n WHERE @id = 1")?;
-    behind(&rig, 0, "c", 0, "DELETE FROM @f WHERE @id IN (10000, 20000)")?;
-    behind(&rig, 1, "c", 0, "UPDATE @f SET @id = 20001 WHERE @id = 12345")?;
+    create_filled_table(&rig, 20_000)?;
+    run_directly(&rig, 0, "c", 0, "UPDATE @f SET @n = -@n WHERE @id = 1")?;
+    run_directly(&rig, 0, "c", 0, "DELETE FROM @f WHERE @id IN (10000, 20000)")?;
+    run_directly(&rig, 1, "c", 0, "UPDATE @f SET @id = 20001 WHERE @id = 12345")?;
     let (findings, _) = verify(&rig, None)?;
     assert_eq!(
-        shown(&findings),
+        format_findings(&findings),
         [
             "pa different (id)=(1) 1",
             "pa missing (id)=(10000) (id)=(20000) 2",
@@ -200,13 +200,13 @@ fn finds_few_differences_in_large_table(engines: [Engine; 2]) -> TestResult {
 
 fn finds_many_differences_in_large_table(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
-    filled(&rig, 10_000)?;
-    behind(&rig, 0, "c", 0, "DELETE FROM @f WHERE @id > 3000")?;
-    behind(&rig, 1, "c", 0, "UPDATE @f SET @n = 0 WHERE @id <= 9000")?;
+    create_filled_table(&rig, 10_000)?;
+    run_directly(&rig, 0, "c", 0, "DELETE FROM @f WHERE @id > 3000")?;
+    run_directly(&rig, 1, "c", 0, "UPDATE @f SET @n = 0 WHERE @id <= 9000")?;
     let (findings, _) = verify(&rig, None)?;
     let keys = |from: i32| (from..from + 5).map(|n| format!("(id)=({n})")).collect::<Vec<_>>().join(" ");
     assert_eq!(
-        shown(&findings),
+        format_findings(&findings),
         [format!("pa missing {} … 7000", keys(3001)), format!("pb different {} … 9000", keys(1))]
     );
     Ok(())
@@ -216,13 +216,13 @@ fn reports_misplaced_rows(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     rig.accounts()?;
     // Fragments of `accounts`: home, pa, pb.
-    behind(&rig, 0, "accounts", 1, "INSERT INTO @f (@id, @region, @n) VALUES (11, 'pb', 1)")?;
-    behind(&rig, 1, "accounts", 2, "UPDATE @f SET @region = 'nowhere'")?;
+    run_directly(&rig, 0, "accounts", 1, "INSERT INTO @f (@id, @region, @n) VALUES (11, 'pb', 1)")?;
+    run_directly(&rig, 1, "accounts", 2, "UPDATE @f SET @region = 'nowhere'")?;
     let (findings, summaries) = verify(&rig, Some(&["accounts"]))?;
-    assert_eq!(shown(&findings), ["pa misplaced (id)=(11) 1", "pb misplaced (id)=(2) 1"]);
+    assert_eq!(format_findings(&findings), ["pa misplaced (id)=(11) 1", "pb misplaced (id)=(2) 1"]);
     let details: Vec<&str> = findings.iter().map(|f| f.detail.as_str()).collect();
     assert!(details.contains(&"does not belong to the fragment: (region)=(nowhere)"), "{details:?}");
-    assert_eq!((summaries[0].fragments, summaries[0].copies, summaries[0].compared), (3, 3, 0));
+    assert_eq!((summaries[0].fragments, summaries[0].replicas, summaries[0].compared), (3, 3, 0));
     Ok(())
 }
 
@@ -232,9 +232,12 @@ fn reports_misplaced_derived_rows(engines: [Engine; 2]) -> TestResult {
     rig.ddl(CatalogCommand::CreateTable(Box::new(derived(table("d", "k int key, id int"), "accounts", "id"))))?;
     add(&rig, "d", (0..30).map(|k| vec![int(k), int(k % 3)]).collect())?;
     assert_eq!(verify(&rig, Some(&["d"]))?.0, vec![]);
-    behind(&rig, 0, "d", 1, "INSERT INTO @f (@k, @id) VALUES (100, 2)")?;
-    behind(&rig, 1, "d", 2, "INSERT INTO @f (@k, @id) VALUES (101, 7), (102, NULL)")?;
-    assert_eq!(shown(&verify(&rig, Some(&["d"]))?.0), ["pa misplaced (k)=(100) 1", "pb misplaced (k)=(101) … 2"]);
+    run_directly(&rig, 0, "d", 1, "INSERT INTO @f (@k, @id) VALUES (100, 2)")?;
+    run_directly(&rig, 1, "d", 2, "INSERT INTO @f (@k, @id) VALUES (101, 7), (102, NULL)")?;
+    assert_eq!(
+        format_findings(&verify(&rig, Some(&["d"]))?.0),
+        ["pa misplaced (k)=(100) 1", "pb misplaced (k)=(101) … 2"]
+    );
     Ok(())
 }
 
@@ -242,136 +245,136 @@ fn reports_misplaced_derived_rows(engines: [Engine; 2]) -> TestResult {
 fn drop_index(rig: &Rig, at: usize, n: u32) -> TestResult {
     if !is_maria(rig, at) {
         let id = rig.node().catalog().table("c").ok_or("no table")?.fragments[0].id;
-        return behind(rig, at, "c", 0, &format!("DROP INDEX atoll.f{id}_i{n}"));
+        return run_directly(rig, at, "c", 0, &format!("DROP INDEX atoll.f{id}_i{n}"));
     }
     let name = format!(
         "SELECT INDEX_NAME FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = DATABASE() \
          AND TABLE_NAME = '@f' AND INDEX_NAME LIKE 'i{n}|_%' ESCAPE '|' LIMIT 1"
     );
     let make = format!("SET @made = CONCAT('DROP INDEX `', ({name}), '` ON @f')");
-    behind(rig, at, "c", 0, &format!("{make}; PREPARE p FROM @made; EXECUTE p"))
+    run_directly(rig, at, "c", 0, &format!("{make}; PREPARE p FROM @made; EXECUTE p"))
 }
 
 fn reports_dropped_index(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     rig.ddl(CatalogCommand::CreateTable(Box::new(replicated("id int key, n int unique, t text"))))?;
-    let index = world::index(&["t", "n"], false);
+    let index = fixture::index(&["t", "n"], false);
     rig.ddl(CatalogCommand::CreateIndex { table: "c".into(), index })?;
     add(&rig, "c", (1..=5).map(row).collect())?;
     assert_eq!(verify(&rig, None)?.0, vec![]);
     drop_index(&rig, 0, 1)?;
     let (findings, summaries) = verify(&rig, None)?;
-    assert_eq!(shown(&findings), ["pa drift (n) -"]);
+    assert_eq!(format_findings(&findings), ["pa drift (n) -"]);
     assert_eq!(findings[0].detail, "It has no unique index on (n).");
     // The rows are still compared.
-    assert_eq!((summaries[0].copies, summaries[0].compared), (3, 15));
-    behind(&rig, 0, "c", 0, "INSERT INTO @f (@id, @n, @t) VALUES (9, 10, 'second')")?;
+    assert_eq!((summaries[0].replicas, summaries[0].compared), (3, 15));
+    run_directly(&rig, 0, "c", 0, "INSERT INTO @f (@id, @n, @t) VALUES (9, 10, 'second')")?;
     drop_index(&rig, 1, 2)?;
-    assert_eq!(shown(&verify(&rig, None)?.0), ["pa drift (n) -", "pa extra (id)=(9) 1", "pb drift (t, n) -"]);
+    assert_eq!(format_findings(&verify(&rig, None)?.0), ["pa drift (n) -", "pa extra (id)=(9) 1", "pb drift (t, n) -"]);
     Ok(())
 }
 
 fn reports_changed_columns(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
-    filled(&rig, 5)?;
+    create_filled_table(&rig, 5)?;
     for (at, site) in ["pa", "pb"].into_iter().enumerate() {
         let (wider, not_null) = if is_maria(&rig, at) {
             ("ALTER TABLE @f MODIFY @n BIGINT", "ALTER TABLE @f MODIFY @t LONGTEXT NOT NULL")
         } else {
             ("ALTER TABLE @f ALTER @n TYPE bigint", "ALTER TABLE @f ALTER @t SET NOT NULL")
         };
-        behind(&rig, at, "c", 0, not_null)?;
+        run_directly(&rig, at, "c", 0, not_null)?;
         let found = verify(&rig, None)?.0;
-        assert!(shown(&found).contains(&format!("{site} drift t -")), "{found:?}");
-        behind(&rig, at, "c", 0, wider)?;
+        assert!(format_findings(&found).contains(&format!("{site} drift t -")), "{found:?}");
+        run_directly(&rig, at, "c", 0, wider)?;
         let found = verify(&rig, None)?.0;
-        assert!(shown(&found).contains(&format!("{site} drift n -")), "{found:?}");
-        behind(&rig, at, "c", 0, "ALTER TABLE @f DROP COLUMN @n")?;
+        assert!(format_findings(&found).contains(&format!("{site} drift n -")), "{found:?}");
+        run_directly(&rig, at, "c", 0, "ALTER TABLE @f DROP COLUMN @n")?;
     }
     // Replicas that lack a column are not compared.
     let (findings, summaries) = verify(&rig, None)?;
-    assert_eq!(shown(&findings), ["pa drift n -", "pa drift t -", "pb drift n -", "pb drift t -"]);
+    assert_eq!(format_findings(&findings), ["pa drift n -", "pa drift t -", "pb drift n -", "pb drift t -"]);
     assert!(findings.iter().any(|f| f.detail == "It has no column \"n\"."), "{findings:?}");
-    assert_eq!((summaries[0].copies, summaries[0].compared), (1, 0));
+    assert_eq!((summaries[0].replicas, summaries[0].compared), (1, 0));
     Ok(())
 }
 
 fn reports_dropped_table(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
-    filled(&rig, 5)?;
-    behind(&rig, 1, "c", 0, "DROP TABLE @f")?;
-    behind(&rig, 0, "c", 0, "DELETE FROM @f WHERE @id = 5")?;
+    create_filled_table(&rig, 5)?;
+    run_directly(&rig, 1, "c", 0, "DROP TABLE @f")?;
+    run_directly(&rig, 0, "c", 0, "DELETE FROM @f WHERE @id = 5")?;
     let (findings, summaries) = verify(&rig, None)?;
     let kinds: Vec<_> = findings.iter().map(|f| (f.site.as_str(), f.kind)).collect();
     assert_eq!(kinds, [("pb", FindingKind::Drift), ("pa", FindingKind::Missing)]);
     assert_eq!(findings[0].detail, "There is no such table.");
-    assert_eq!((summaries[0].copies, summaries[0].compared), (2, 9));
+    assert_eq!((summaries[0].replicas, summaries[0].compared), (2, 9));
     Ok(())
 }
 
 fn reports_unavailable_site(engines: [Engine; 2]) -> TestResult {
     let mut rig = Rig::of(engines)?;
-    filled(&rig, 5)?;
+    create_filled_table(&rig, 5)?;
     rig.accounts()?;
-    behind(&rig, 0, "c", 0, "DELETE FROM @f WHERE @id = 5")?;
+    run_directly(&rig, 0, "c", 0, "DELETE FROM @f WHERE @id = 5")?;
     rig.crash(1);
     let (findings, summaries) = verify(&rig, None)?;
     assert_eq!(
-        shown(&findings),
+        format_findings(&findings),
         ["pa missing (id)=(5) 1", "pb unavailable - -", "pb unavailable - -", "pb unavailable - -"]
     );
     let at: Vec<_> = findings.iter().filter(|f| f.site == "pb").map(|f| f.table.as_deref()).collect();
     assert_eq!(at, [Some("accounts"), Some("c"), None]);
     assert!(findings.iter().all(|f| !f.detail.is_empty()), "{findings:?}");
-    assert_eq!(summaries.iter().map(|s| s.copies).collect::<Vec<_>>(), [2, 2]);
+    assert_eq!(summaries.iter().map(|s| s.replicas).collect::<Vec<_>>(), [2, 2]);
     rig.start_again(1)?;
     std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(shown(&verify(&rig, None)?.0), ["pa missing (id)=(5) 1"]);
+    assert_eq!(format_findings(&verify(&rig, None)?.0), ["pa missing (id)=(5) 1"]);
     Ok(())
 }
 
 fn reports_orphaned_prepared_transactions(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
-    filled(&rig, 5)?;
+    create_filled_table(&rig, 5)?;
     let lost = "atoll_00c0ffee00c0ffee_1-17_42_7";
     for name in [lost, "atoll_mine"] {
         rig.control.block_on(rig.databases[0].prepare_foreign(name))?;
     }
     let (findings, _) = verify(&rig, Some(&["c"]))?;
-    assert_eq!(shown(&findings), [format!("pa orphaned {lost} -"), "pa orphaned atoll_mine -".to_owned()]);
+    assert_eq!(format_findings(&findings), [format!("pa orphaned {lost} -"), "pa orphaned atoll_mine -".to_owned()]);
     assert!(findings.iter().any(|f| f.detail.contains("another cluster")), "{findings:?}");
     Ok(())
 }
 
 /// A value that only PostgreSQL can represent makes that replica unreadable but does not affect the others.
 #[test]
-fn a_copy_that_cannot_be_read() -> TestResult {
+fn reports_unreadable_replica() -> TestResult {
     let rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
     rig.ddl(CatalogCommand::CreateTable(Box::new(replicated("id int key, d date"))))?;
     add(&rig, "c", (1..=5).map(|n| vec![int(n), Value::Date(n)]).collect())?;
-    behind(&rig, 0, "c", 0, "UPDATE @f SET @d = 'infinity' WHERE @id = 1")?;
-    behind(&rig, 1, "c", 0, "UPDATE @f SET @d = NULL WHERE @id = 2")?;
+    run_directly(&rig, 0, "c", 0, "UPDATE @f SET @d = 'infinity' WHERE @id = 1")?;
+    run_directly(&rig, 1, "c", 0, "UPDATE @f SET @d = NULL WHERE @id = 2")?;
     let (findings, summaries) = verify(&rig, None)?;
-    assert_eq!(shown(&findings), ["pa unreadable - -", "pb different (id)=(2) 1"]);
+    assert_eq!(format_findings(&findings), ["pa unreadable - -", "pb different (id)=(2) 1"]);
     assert!(findings[0].detail.contains("infinite"), "{findings:?}");
-    assert_eq!((summaries[0].copies, summaries[0].compared), (2, 10));
+    assert_eq!((summaries[0].replicas, summaries[0].compared), (2, 10));
     Ok(())
 }
 
 #[test]
-fn a_value_that_is_none() -> TestResult {
+fn reports_invalid_stored_value() -> TestResult {
     let rig = Rig::of([Engine::Maria, Engine::Maria])?;
     rig.ddl(CatalogCommand::CreateTable(Box::new(replicated("id int key, b boolean"))))?;
     add(&rig, "c", (1..=5).map(|n| vec![int(n), Value::Bool(n == 1)]).collect())?;
-    behind(&rig, 0, "c", 0, "UPDATE @f SET @b = 2 WHERE @id = 1")?;
-    behind(&rig, 1, "c", 0, "UPDATE @f SET @b = 1 WHERE @id = 2")?;
-    assert_eq!(shown(&verify(&rig, None)?.0), ["pa unreadable - -", "pb different (id)=(2) 1"]);
+    run_directly(&rig, 0, "c", 0, "UPDATE @f SET @b = 2 WHERE @id = 1")?;
+    run_directly(&rig, 1, "c", 0, "UPDATE @f SET @b = 1 WHERE @id = 2")?;
+    assert_eq!(format_findings(&verify(&rig, None)?.0), ["pa unreadable - -", "pb different (id)=(2) 1"]);
     Ok(())
 }
 
 /// Adopted tables keep their own names, and may have more indexes and stricter columns.
 #[test]
-fn adopted_tables() -> TestResult {
+fn verifies_adopted_tables() -> TestResult {
     let rig = Rig::of([Engine::Postgres, Engine::Maria])?;
     let control = |at: usize, sql: &str| rig.control.block_on(rig.databases[at].run(sql));
     control(
@@ -385,30 +388,30 @@ fn adopted_tables() -> TestResult {
                 INSERT INTO old VALUES (1, 1.5, 'a'), (2, -0.25, NULL)",
     )?;
     for (name, site, full) in [("x", "pa", "public.old"), ("y", "pb", "old")] {
-        let mut table = copies(table(name, "id int key, n numeric, t text"));
+        let mut table = fully_replicated(table(name, "id int key, n numeric, t text"));
         table.columns[1].ty = SqlType::Numeric(Some((5, 2)));
         table.sites = vec![site.into()];
         table.adopted = Some(full.into());
         rig.ddl(CatalogCommand::CreateTable(Box::new(table)))?;
     }
     let (findings, summaries) = verify(&rig, None)?;
-    assert_eq!((findings, summaries.iter().map(|s| s.copies).collect::<Vec<_>>()), (vec![], vec![1, 1]));
+    assert_eq!((findings, summaries.iter().map(|s| s.replicas).collect::<Vec<_>>()), (vec![], vec![1, 1]));
     control(0, "ALTER TABLE old ADD more int; ALTER TABLE old DROP CONSTRAINT old_pkey")?;
     control(1, "ALTER TABLE old DROP PRIMARY KEY")?;
-    assert_eq!(shown(&verify(&rig, None)?.0), ["pa drift (id) -", "pa drift more -", "pb drift (id) -"]);
+    assert_eq!(format_findings(&verify(&rig, None)?.0), ["pa drift (id) -", "pa drift more -", "pb drift (id) -"]);
     Ok::<_, Box<dyn std::error::Error + Send + Sync>>(())
 }
 
 /// A table's definition cannot change while it is being verified.
 #[test]
-fn definitions_stay_meanwhile() -> TestResult {
+fn concurrent_ddl_causes_no_findings() -> TestResult {
     let rig = Rig::of([Engine::Postgres, Engine::Maria])?;
-    filled(&rig, 3000)?;
+    create_filled_table(&rig, 3000)?;
     let node = rig.node().clone();
-    let looking = rig.run().spawn(async move {
+    let verifier = rig.run().spawn(async move {
         for _ in 0..20 {
-            let all: Vec<Verified> = node.maintenance().verify(None).try_collect().await?;
-            if all.iter().any(|v| matches!(v, Verified::Finding(_))) {
+            let all: Vec<VerifyEvent> = node.maintenance().verify(None).try_collect().await?;
+            if all.iter().any(|v| matches!(v, VerifyEvent::Finding(_))) {
                 return Ok(Some(all));
             }
         }
@@ -419,12 +422,12 @@ fn definitions_stay_meanwhile() -> TestResult {
         let change = TableChange::AddColumn(table("c", &format!("id int key, {name} text")).columns.remove(1));
         let node = rig.node();
         rig.run().block_on(async {
-            let txn = node.begin(patient());
+            let txn = node.begin(long_lock_timeout());
             txn.apply(CatalogCommand::AlterTable { table: "c".into(), change }).await?;
             txn.commit().await.map(|_| ())
         })?;
     }
-    let found = rig.run().block_on(looking)??;
+    let found = rig.run().block_on(verifier)??;
     assert_eq!(found, None);
     Ok(())
 }

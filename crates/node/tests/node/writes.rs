@@ -1,6 +1,6 @@
 //! Tests of row placement, uniqueness, foreign keys and row movement across three embedded sites.
 
-use crate::world::*;
+use crate::fixture::*;
 use atoll_model::ReferentialAction::{Cascade, NoAction, SetNull};
 use atoll_model::{CatalogCommand, ErrorKind, Result, Value};
 use atoll_ports::cluster::Cluster;
@@ -10,8 +10,8 @@ fn kind<T>(result: Result<T>) -> Option<ErrorKind> {
 }
 
 /// Creates `users`, fragmented by region, and `reads`, derived from it.
-async fn news() -> Result<World> {
-    let w = World::new().await?;
+async fn news() -> Result<TestNode> {
+    let w = TestNode::new().await?;
     w.create(by_list(table("users", "uid text key, region text"), "region")).await?;
     w.ddl(list_fragment("users", "users_bj", &["bj"], "s1")).await?;
     w.ddl(list_fragment("users", "users_hk", &["hk"], "s2")).await?;
@@ -22,7 +22,7 @@ async fn news() -> Result<World> {
 }
 
 #[tokio::test]
-async fn derived_rows_lie_with_their_parents() -> Result<()> {
+async fn derived_rows_are_stored_with_their_parents() -> Result<()> {
     let w = news().await?;
     assert_eq!(w.rows("reads").await?, ["reads_bj: 1 a", "reads_bj: 3 a", "reads_hk: 2 b"]);
     assert_eq!(kind(w.insert("reads", vec![vec![int(4), text("x")]]).await), Some(ErrorKind::ForeignKeyViolation));
@@ -32,7 +32,7 @@ async fn derived_rows_lie_with_their_parents() -> Result<()> {
 }
 
 #[tokio::test]
-async fn keys_are_unique_over_fragments() -> Result<()> {
+async fn keys_are_unique_across_fragments() -> Result<()> {
     let w = news().await?;
     let again = w.insert("users", vec![vec![text("a"), text("hk")]]).await;
     assert_eq!(again.as_ref().map_err(|e| e.detail_text()), Err(Some("Key (uid)=(a) already exists.")));
@@ -59,8 +59,8 @@ async fn children_follow_a_parent_that_moves() -> Result<()> {
 
 #[tokio::test]
 async fn deletes_and_key_changes_cascade() -> Result<()> {
-    let w = World::new().await?;
-    w.create(copies(table("p", "id int key"))).await?;
+    let w = TestNode::new().await?;
+    w.create(fully_replicated(table("p", "id int key"))).await?;
     w.create(references(table("c", "id int key, p int"), "p", "p", Cascade, Cascade)).await?;
     w.create(references(table("n", "id int key, p int"), "p", "p", SetNull, SetNull)).await?;
     w.create(references(table("r", "id int key, p int"), "p", "p", NoAction, NoAction)).await?;
@@ -89,9 +89,9 @@ async fn deletes_and_key_changes_cascade() -> Result<()> {
 }
 
 #[tokio::test]
-async fn every_copy_is_written() -> Result<()> {
-    let w = World::new().await?;
-    w.create(copies(table("t", "id int key, n int"))).await?;
+async fn writes_reach_every_replica() -> Result<()> {
+    let w = TestNode::new().await?;
+    w.create(fully_replicated(table("t", "id int key, n int"))).await?;
     w.insert("t", vec![vec![int(1), int(1)]]).await?;
     w.update("t", vec![int(1), int(1)], vec![int(1), int(2)]).await?;
     // Round-robin reads visit each of the three replicas.
@@ -102,7 +102,7 @@ async fn every_copy_is_written() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn one_of_many_racing_inserts_of_a_value_wins() -> Result<()> {
+async fn exactly_one_concurrent_insert_of_a_key_succeeds() -> Result<()> {
     let w = std::sync::Arc::new(news().await?);
     for round in 0..30 {
         let tasks: Vec<_> = (0..4)
@@ -127,7 +127,7 @@ async fn one_of_many_racing_inserts_of_a_value_wins() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn no_child_outlives_its_parent_in_a_race() -> Result<()> {
+async fn concurrent_insert_and_parent_delete_leave_no_orphan() -> Result<()> {
     let w = std::sync::Arc::new(news().await?);
     for round in 0..30 {
         let uid = format!("u{round}");
@@ -148,7 +148,7 @@ async fn no_child_outlives_its_parent_in_a_race() -> Result<()> {
 #[tokio::test]
 async fn savepoints_undo_rows_and_definitions() -> Result<()> {
     let w = news().await?;
-    let txn = w.node.begin(short());
+    let txn = w.node.begin(short_timeout_options());
     let first = txn.savepoint();
     insert(&*txn, "reads", vec![vec![int(10), text("a")]]).await?;
     txn.apply(CatalogCommand::CreateTable(Box::new(table("x", "id int key")))).await?;

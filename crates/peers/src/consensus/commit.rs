@@ -7,35 +7,37 @@
 use super::Consensus;
 use super::entry::{self, Command, Commit};
 use super::record::Value;
-use super::state::Fate;
+use super::state::CommitOutcome;
 use atoll_model::{Error, ErrorKind, Result, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// Maximum size of one command in bytes. It must fit in one message with room to spare.
-const MOST: usize = 32 << 20;
+const MAX_COMMAND_BYTES: usize = 32 << 20;
 
 /// Time allowed for a submitted commit to be applied here before it is resubmitted.
-const ARRIVES: Duration = Duration::from_secs(2);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time after which a leader without a majority resubmits a commit, in case it is not in the log after all.
-const STAYS: Duration = Duration::from_secs(60);
+const LEADER_RESUBMIT_DELAY: Duration = Duration::from_secs(60);
 
 /// Delay before the first warning about a long wait, and the interval between further warnings.
-const QUIET: Duration = Duration::from_secs(5);
+const WARNING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Delay before a failed operation is retried.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Rejects a command that would not fit in one message.
 pub(super) fn check_size(bytes: usize) -> Result<()> {
-    if bytes <= MOST {
+    if bytes <= MAX_COMMAND_BYTES {
         return Ok(());
     }
     Err(Error::new(
         ErrorKind::ProgramLimit,
-        format!("write of {bytes} bytes to the cluster's replicated state exceeds the maximum of {MOST} bytes"),
+        format!(
+            "write of {bytes} bytes to the cluster's replicated state exceeds the maximum of {MAX_COMMAND_BYTES} bytes"
+        ),
     ))
 }
 
@@ -45,32 +47,32 @@ pub(super) fn superseded(epoch: u64) -> Error {
         .hint("Retry the transaction. It will be sent to the current coordinator.")
 }
 
-fn unknown(why: impl std::fmt::Display) -> Error {
-    Error::new(ErrorKind::StatementCompletionUnknown, format!("could not determine the outcome of the commit: {why}"))
+fn outcome_unknown(cause: impl std::fmt::Display) -> Error {
+    Error::new(ErrorKind::StatementCompletionUnknown, format!("could not determine the outcome of the commit: {cause}"))
         .indeterminate()
 }
 
 /// Waits between attempts and periodically logs the reason.
-pub(super) struct Patience {
-    doing: &'static str,
+pub(super) struct RetryLogger {
+    operation: &'static str,
     next_warning: Instant,
 }
 
-impl Patience {
-    pub(super) fn new(doing: &'static str) -> Patience {
-        Patience { doing, next_warning: Instant::now() + QUIET }
+impl RetryLogger {
+    pub(super) fn new(operation: &'static str) -> RetryLogger {
+        RetryLogger { operation, next_warning: Instant::now() + WARNING_INTERVAL }
     }
 
     /// Waits before the next attempt.
-    pub(super) async fn wait(&mut self, why: &Error) {
-        self.tell(why);
-        sleep(PAUSE).await;
+    pub(super) async fn wait(&mut self, cause: &Error) {
+        self.warn_periodically(cause);
+        sleep(RETRY_DELAY).await;
     }
 
-    fn tell(&mut self, why: &Error) {
+    fn warn_periodically(&mut self, cause: &Error) {
         if self.next_warning <= Instant::now() {
-            tracing::warn!(error = %why, "{} is taking a long time; retrying", self.doing);
-            self.next_warning = Instant::now() + QUIET;
+            tracing::warn!(error = %cause, "{} is taking a long time; retrying", self.operation);
+            self.next_warning = Instant::now() + WARNING_INTERVAL;
         }
     }
 }
@@ -85,40 +87,40 @@ impl Consensus {
     ) -> Result<Timestamp> {
         check_size(entry::size(&changes))?;
         let open = self.peer.replica.open_commit(epoch, run);
-        let command = Command::Commit(Arc::new(Commit { id: open.id, settled: open.settled, changes }));
-        let mut fate = open.fate;
-        let mut roles = self.changes();
-        let mut patience = Patience::new("a commit to the cluster's replicated state");
+        let command = Command::Commit(Arc::new(Commit { id: open.id, completed_below: open.completed_below, changes }));
+        let mut outcome = open.outcome;
+        let mut roles = self.watch_members();
+        let mut retry = RetryLogger::new("a commit to the cluster's replicated state");
         loop {
             roles.mark_unchanged();
-            let passed = tokio::select! {
+            let submitted = tokio::select! {
                 biased;
-                fate = &mut fate => return self.end(epoch, fate.map_err(unknown)?),
-                passed = self.writes.write(command.clone()) => passed,
+                outcome = &mut outcome => return self.commit_result(epoch, outcome.map_err(outcome_unknown)?),
+                submitted = self.writes.write(command.clone()) => submitted,
             };
-            if let Err(error) = &passed {
-                self.peer.check_running().map_err(unknown)?;
-                patience.tell(error);
+            if let Err(error) = &submitted {
+                self.peer.check_running().map_err(outcome_unknown)?;
+                retry.warn_periodically(error);
             }
-            let again = match passed {
-                Ok(()) => ARRIVES,
+            let resubmit_after = match submitted {
+                Ok(()) => APPLY_TIMEOUT,
                 // The command is in this node's own log, and stays there while this node is the leader.
-                Err(_) if self.peer.leads() => STAYS,
-                Err(_) => PAUSE,
+                Err(_) if self.peer.is_leader() => LEADER_RESUBMIT_DELAY,
+                Err(_) => RETRY_DELAY,
             };
             tokio::select! {
-                fate = &mut fate => return self.end(epoch, fate.map_err(unknown)?),
+                outcome = &mut outcome => return self.commit_result(epoch, outcome.map_err(outcome_unknown)?),
                 Ok(()) = roles.changed() => {}
-                () = sleep(again) => {}
+                () = sleep(resubmit_after) => {}
             }
         }
     }
 
-    fn end(&self, epoch: u64, fate: Fate) -> Result<Timestamp> {
-        match fate {
-            Fate::Applied => Ok(self.peer.replica.timestamp()),
-            Fate::Refused => Err(superseded(epoch)),
-            Fate::Forgotten => Err(unknown("too many coordinator changes have occurred since")),
+    fn commit_result(&self, epoch: u64, outcome: CommitOutcome) -> Result<Timestamp> {
+        match outcome {
+            CommitOutcome::Applied => Ok(self.peer.replica.timestamp()),
+            CommitOutcome::Rejected => Err(superseded(epoch)),
+            CommitOutcome::Unknown => Err(outcome_unknown("too many coordinator changes have occurred since")),
         }
     }
 }

@@ -4,7 +4,7 @@
 //! that case, so the write is retried until there is space. In the meantime this node rejects all Raft requests. The
 //! other nodes continue without it, and no backlog builds up here.
 
-use super::commit::Patience;
+use super::commit::RetryLogger;
 use atoll_model::{ErrorKind, Result};
 use atoll_storage::{Store, Txn, TxnOptions};
 use std::sync::Arc;
@@ -32,25 +32,25 @@ impl Disk {
     /// # Errors
     /// Returns the store's errors, except for a full disk, which is retried.
     pub(super) async fn commit(&self, durable: bool, put: impl Fn(&Txn) -> Result<()>) -> Result<()> {
-        let mut patience = Patience::new("a write of the cluster's replicated state to disk");
+        let mut retry = RetryLogger::new("a write of the cluster's replicated state to disk");
         let mut waits = false;
-        let ended = loop {
+        let result = loop {
             let txn = self.store.begin(TxnOptions { synchronous_commit: durable, ..TxnOptions::default() });
             put(&txn)?;
             txn.use_reserve();
             match txn.commit().await {
-                Err(error) if error.kind() == ErrorKind::DiskFull && self.store.write_refusal().is_none() => {
+                Err(error) if error.kind() == ErrorKind::DiskFull && self.store.write_error().is_none() => {
                     if !std::mem::replace(&mut waits, true) {
                         self.waiting.fetch_add(1, Ordering::Relaxed);
                     }
-                    patience.wait(&error).await;
+                    retry.wait(&error).await;
                 }
-                ended => break ended.map(drop),
+                result => break result.map(drop),
             }
         };
         if waits {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
         }
-        ended
+        result
     }
 }

@@ -34,7 +34,7 @@ pub(super) struct Batch(pub(super) Vec<Command>);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Command {
     /// Creates the cluster with its initial values, unless it already exists.
-    Found(Arc<Founding>),
+    CreateCluster(Arc<InitialState>),
     /// Applies a transaction's writes atomically, at most once, and only in the epoch in which they were made.
     Commit(Arc<Commit>),
     /// Changes the coordinator's register if it has the expected value.
@@ -44,7 +44,7 @@ pub(super) enum Command {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Founding {
+pub(super) struct InitialState {
     pub(super) cluster: ClusterId,
     pub(super) values: Vec<(Vec<u8>, Value)>,
 }
@@ -64,7 +64,7 @@ pub(super) struct CommitId {
 pub(super) struct Commit {
     pub(super) id: CommitId,
     /// No commit with a lower number will be resubmitted, so their IDs can be discarded.
-    pub(super) settled: u64,
+    pub(super) completed_below: u64,
     /// The keys with their new values. `None` deletes the key.
     pub(super) changes: Vec<(Vec<u8>, Option<Value>)>,
 }
@@ -75,7 +75,9 @@ impl Command {
         const FRAME: usize = 64;
         FRAME
             + match self {
-                Command::Found(founding) => founding.values.iter().map(|(key, value)| key.len() + value.len()).sum(),
+                Command::CreateCluster(founding) => {
+                    founding.values.iter().map(|(key, value)| key.len() + value.len()).sum()
+                }
                 Command::Commit(commit) => size(&commit.changes),
                 Command::Propose(_) | Command::Fence { .. } => 0,
             }

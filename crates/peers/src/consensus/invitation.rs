@@ -6,12 +6,12 @@
 //! Invariant: only a waiting node accepts an invitation, and only once. A node that belongs to a cluster, or is
 //! configured to join one, is never redirected.
 
-use super::members::ANSWERS;
-use super::message::{Question, SINCE};
-use super::{Consensus, Member, PATIENCE};
+use super::members::JOIN_REQUEST_TIMEOUT;
+use super::message::{ConsensusRequest, INVITE_VERSION};
+use super::{CLUSTER_REQUEST_TIMEOUT, Consensus, Member};
 use crate::wire;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
-use atoll_ports::transport::{Failure, Service};
+use atoll_ports::transport::{RpcError, Service};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
@@ -21,10 +21,10 @@ impl Consensus {
     /// Starts accepting an invitation, on a node that belongs to no cluster. The future resolves to the addresses of
     /// the inviting cluster's nodes.
     pub fn invited(&self) -> impl Future<Output = Vec<String>> + use<> {
-        let (tell, told) = oneshot::channel();
-        *self.invitation.lock() = Some(tell);
+        let (sender, receiver) = oneshot::channel();
+        *self.invitation.lock() = Some(sender);
         async {
-            match told.await {
+            match receiver.await {
                 Ok(members) => members,
                 // A later call has replaced this one.
                 Err(_) => std::future::pending().await,
@@ -33,7 +33,7 @@ impl Consensus {
     }
 
     /// Accepts an invitation and returns this node's address.
-    pub(super) fn hear(&self, members: Vec<String>) -> Result<&str> {
+    pub(super) fn accept_invitation(&self, members: Vec<String>) -> Result<&str> {
         let waiting = self.invitation.lock().take();
         if waiting.is_some_and(|waiting| waiting.send(members).is_ok()) {
             return Ok(&self.peer.address);
@@ -53,7 +53,7 @@ impl Consensus {
     /// node is not waiting for an invitation. Returns `SiteUnavailable` if it is unreachable or does not join in time,
     /// in which case it may still join.
     pub async fn invite(&self, address: &str) -> Result<NodeId> {
-        let number: u64 = self.ask(address, wire::encode(&Question::Name)?).await?;
+        let number: u64 = self.call_node(address, wire::encode(&ConsensusRequest::Identify)?).await?;
         let node = NodeId(u16::try_from(number).map_err(|_| Error::internal("node ID is greater than 65535"))?);
         let members = self.members();
         // Allow a non-voter to be invited again, because it may have been stopped while joining.
@@ -63,21 +63,21 @@ impl Consensus {
                 .hint("Start the new node with a different --node-id, or remove the old one first with REMOVE NODE."));
         }
         let members = members.into_iter().map(|member| member.address).collect();
-        let invitation = wire::encode_since(SINCE, &Question::Invite(members))?;
+        let invitation = wire::encode_since(INVITE_VERSION, &ConsensusRequest::Invite(members))?;
         // Match on the address too, because another node may be joining with the same ID.
-        let known_as: String = self.ask(address, invitation).await?;
-        let mut changes = self.changes();
-        let is_it = |member: &Member| member.node == node && member.address == known_as && member.voter;
-        let joins = changes.wait_for(|all| all.iter().any(is_it));
-        match timeout(PATIENCE, joins).await {
+        let known_as: String = self.call_node(address, invitation).await?;
+        let mut changes = self.watch_members();
+        let is_invited_voter = |member: &Member| member.node == node && member.address == known_as && member.voter;
+        let joins = changes.wait_for(|all| all.iter().any(is_invited_voter));
+        match timeout(CLUSTER_REQUEST_TIMEOUT, joins).await {
             Ok(Ok(_)) => Ok(node),
             _ => Err(Error::new(ErrorKind::SiteUnavailable, format!("node {node} has not joined the cluster yet"))
                 .hint("Check the node's log for the cause. The node appears in atoll.nodes once it has joined.")),
         }
     }
 
-    async fn ask<T: DeserializeOwned>(&self, address: &str, question: Bytes) -> Result<T> {
-        let asked = self.peer.transport.ask(address, Service::Consensus, question, ANSWERS).await;
-        wire::decode(&asked.map_err(Failure::error)?)
+    async fn call_node<T: DeserializeOwned>(&self, address: &str, request: Bytes) -> Result<T> {
+        let response = self.peer.transport.call(address, Service::Consensus, request, JOIN_REQUEST_TIMEOUT).await;
+        wire::decode(&response.map_err(RpcError::error)?)
     }
 }

@@ -34,34 +34,34 @@ const PURGED: &[u8] = b"purged";
 const ENTRY: u8 = b'e';
 
 /// Maximum bytes of entries per append request. A single larger entry is sent alone.
-const SENT_TOGETHER: usize = 1 << 20;
+const MAX_APPEND_BYTES: usize = 1 << 20;
 
 #[derive(Clone)]
 pub(super) struct Log {
     disk: Disk,
     space: Arc<Space>,
-    ends: Arc<Mutex<Ends>>,
+    bounds: Arc<Mutex<LogBounds>>,
     /// Arrival times of entries, shared with the replica that applies them.
-    pub(super) arrivals: Arrivals,
+    pub(super) arrivals: ArrivalTimes,
     /// The index up to which the replica has written its state.
-    pub(super) stored: Stored,
+    pub(super) stored: StoredIndex,
 }
 
 /// The times at which register changes were appended to this node's log. That may be long before they are committed,
 /// but it is always after the proposer started counting its lease.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Arrivals(Arc<Mutex<BTreeMap<u64, Instant>>>);
+pub(super) struct ArrivalTimes(Arc<Mutex<BTreeMap<u64, Instant>>>);
 
-impl Arrivals {
+impl ArrivalTimes {
     /// Number of recent changes whose arrival time is retained.
-    const KEPT: usize = 64;
+    const CAPACITY: usize = 64;
 
-    fn note(&self, entry: &Entry<Types>) {
+    fn record(&self, entry: &Entry<Types>) {
         let EntryPayload::Normal(Batch(commands)) = &entry.payload else { return };
         if commands.iter().any(|command| matches!(command, Command::Propose(_))) {
             let mut arrivals = self.0.lock();
             arrivals.insert(entry.log_id.index, Instant::now());
-            while arrivals.len() > Self::KEPT {
+            while arrivals.len() > Self::CAPACITY {
                 arrivals.pop_first();
             }
         }
@@ -75,27 +75,27 @@ impl Arrivals {
 
 /// The last log index whose state the replica has written to the store.
 #[derive(Clone, Debug)]
-pub(super) struct Stored(watch::Sender<Option<u64>>);
+pub(super) struct StoredIndex(watch::Sender<Option<u64>>);
 
-impl Default for Stored {
+impl Default for StoredIndex {
     /// Creates a value that never blocks purging, for a log without a replica.
     fn default() -> Self {
-        Stored(watch::Sender::new(Some(u64::MAX)))
+        StoredIndex(watch::Sender::new(Some(u64::MAX)))
     }
 }
 
-impl Stored {
+impl StoredIndex {
     /// Records that the state up to `index` is written.
-    pub(super) fn is(&self, index: u64) {
+    pub(super) fn set(&self, index: u64) {
         self.0.send_replace(Some(index));
     }
 
     /// Records that the state could not be written and never will be.
-    pub(super) fn failed(&self) {
+    pub(super) fn mark_failed(&self) {
         self.0.send_replace(None);
     }
 
-    async fn reaches(&self, index: u64) -> Result<()> {
+    async fn wait_for(&self, index: u64) -> Result<()> {
         let mut stored = self.0.subscribe();
         match stored.wait_for(|stored| stored.is_none_or(|stored| stored >= index)).await.map(|stored| stored.is_some())
         {
@@ -107,14 +107,14 @@ impl Stored {
 
 /// The bounds of the log.
 #[derive(Clone, Copy, Default)]
-struct Ends {
+struct LogBounds {
     purged: Option<LogId>,
     last: Option<LogId>,
     /// The size of the entries appended since process start or the last purge.
     bytes: usize,
 }
 
-impl Ends {
+impl LogBounds {
     /// Returns the index of the first entry that is not purged.
     fn first(&self) -> u64 {
         self.purged.map_or(0, |purged| purged.index + 1)
@@ -140,29 +140,35 @@ fn key(index: u64) -> [u8; 9] {
 impl Log {
     pub(super) fn open(disk: Disk) -> Result<Log> {
         let space = disk.store.space(SPACE)?;
-        let log = Log { disk, space, ends: Arc::default(), arrivals: Arrivals::default(), stored: Stored::default() };
+        let log = Log {
+            disk,
+            space,
+            bounds: Arc::default(),
+            arrivals: ArrivalTimes::default(),
+            stored: StoredIndex::default(),
+        };
         let purged = log.read(PURGED, "stored log position")?;
         let txn = log.view();
         let entries = (Bound::Included(&key(0)[..]), Bound::Included(&key(u64::MAX)[..]));
         let last = txn.scan(&log.space, entries.0, entries.1, true).next().transpose()?;
         let last = last.map(|(_, entry)| decode(entry.payload())).transpose()?.map(|entry| entry.log_id);
-        *log.ends.lock() = Ends { purged, last: last.or(purged), bytes: 0 };
+        *log.bounds.lock() = LogBounds { purged, last: last.or(purged), bytes: 0 };
         Ok(log)
     }
 
     /// Returns the ID of the last entry, whether or not it is committed.
     pub(super) fn last(&self) -> Option<LogId> {
-        self.ends.lock().last
+        self.bounds.lock().last
     }
 
     /// Returns the approximate number of bytes that a purge could free.
     pub(super) fn bytes(&self) -> usize {
-        self.ends.lock().bytes
+        self.bounds.lock().bytes
     }
 
-    fn read<T: serde::de::DeserializeOwned>(&self, key: &[u8], what: &str) -> Result<Option<T>> {
+    fn read<T: serde::de::DeserializeOwned>(&self, key: &[u8], description: &str) -> Result<Option<T>> {
         let txn = self.view();
-        txn.get(&self.space, key)?.map(|stored| record::decode(what, stored.payload())).transpose()
+        txn.get(&self.space, key)?.map(|stored| record::decode(description, stored.payload())).transpose()
     }
 
     fn view(&self) -> Txn {
@@ -170,7 +176,7 @@ impl Log {
     }
 
     /// Reads the entries in `range`, up to `max_bytes`. Returns at least one entry if the range has any.
-    fn entries(&self, range: impl RangeBounds<u64>, most: usize) -> Result<Vec<Entry<Types>>> {
+    fn entries(&self, range: impl RangeBounds<u64>, max_bytes: usize) -> Result<Vec<Entry<Types>>> {
         let (from, to) = (range.start_bound().map(|index| key(*index)), range.end_bound().map(|index| key(*index)));
         let from = match &from {
             Bound::Unbounded => Bound::Included(&[ENTRY][..]),
@@ -186,7 +192,7 @@ impl Log {
         for entry in txn.scan(&self.space, from, to, false) {
             let (_, entry) = entry?;
             bytes += entry.payload().len();
-            if bytes > most && !entries.is_empty() {
+            if bytes > max_bytes && !entries.is_empty() {
                 break;
             }
             entries.push(decode(entry.payload())?);
@@ -197,42 +203,42 @@ impl Log {
     async fn write(&self, entries: Vec<Entry<Types>>) -> Result<()> {
         let Some(last) = entries.last().map(|entry| entry.log_id) else { return Ok(()) };
         let stored = entries.iter().map(|entry| {
-            self.arrivals.note(entry);
+            self.arrivals.record(entry);
             Ok((key(entry.log_id.index), record::encode(entry)?))
         });
         let stored = stored.collect::<Result<Vec<_>>>()?;
         let put = |txn: &Txn| stored.iter().try_for_each(|(key, entry)| txn.put(&self.space, key, entry));
         self.disk.commit(true, put).await?;
         let bytes: usize = stored.iter().map(|(_, entry)| entry.len()).sum();
-        let mut ends = self.ends.lock();
-        ends.last = Some(last);
-        ends.bytes += bytes;
+        let mut bounds = self.bounds.lock();
+        bounds.last = Some(last);
+        bounds.bytes += bytes;
         Ok(())
     }
 
     async fn remove_from(&self, index: u64) -> Result<()> {
-        let ends = *self.ends.lock();
-        let before = index.checked_sub(1).filter(|before| *before >= ends.first());
+        let bounds = *self.bounds.lock();
+        let before = index.checked_sub(1).filter(|before| *before >= bounds.first());
         let last = match before {
             Some(before) => self.entries(before..=before, 0)?.first().map(|entry| entry.log_id),
-            None => ends.purged,
+            None => bounds.purged,
         };
-        let gone = |txn: &Txn| (index..ends.next()).try_for_each(|index| txn.delete(&self.space, &key(index)));
-        self.disk.commit(true, gone).await?;
-        self.ends.lock().last = last;
+        let removed = |txn: &Txn| (index..bounds.next()).try_for_each(|index| txn.delete(&self.space, &key(index)));
+        self.disk.commit(true, removed).await?;
+        self.bounds.lock().last = last;
         Ok(())
     }
 
     async fn remove_up_to(&self, upto: LogId) -> Result<()> {
-        self.stored.reaches(upto.index).await?;
-        let ends = *self.ends.lock();
-        let (gone, purged) = (ends.first()..ends.next().min(upto.index + 1), record::encode(&upto)?);
+        self.stored.wait_for(upto.index).await?;
+        let bounds = *self.bounds.lock();
+        let (removed, purged) = (bounds.first()..bounds.next().min(upto.index + 1), record::encode(&upto)?);
         let put = |txn: &Txn| {
-            gone.clone().try_for_each(|index| txn.delete(&self.space, &key(index)))?;
+            removed.clone().try_for_each(|index| txn.delete(&self.space, &key(index)))?;
             txn.put(&self.space, PURGED, &purged)
         };
         self.disk.commit(false, put).await?;
-        *self.ends.lock() = Ends { purged: Some(upto), last: ends.last.max(Some(upto)), bytes: 0 };
+        *self.bounds.lock() = LogBounds { purged: Some(upto), last: bounds.last.max(Some(upto)), bytes: 0 };
         Ok(())
     }
 }
@@ -250,7 +256,7 @@ impl RaftLogReader<Types> for Log {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry<Types>>, StorageError> {
-        self.entries(start..end, SENT_TOGETHER).map_err(failed(ErrorSubject::Logs, ErrorVerb::Read))
+        self.entries(start..end, MAX_APPEND_BYTES).map_err(failed(ErrorSubject::Logs, ErrorVerb::Read))
     }
 }
 
@@ -258,8 +264,8 @@ impl RaftLogStorage<Types> for Log {
     type LogReader = Log;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
-        let ends = *self.ends.lock();
-        Ok(LogState { last_purged_log_id: ends.purged, last_log_id: ends.last })
+        let bounds = *self.bounds.lock();
+        Ok(LogState { last_purged_log_id: bounds.purged, last_log_id: bounds.last })
     }
 
     async fn get_log_reader(&mut self) -> Log {

@@ -11,11 +11,11 @@
 //! Invariant: an ID identifies one node. A node that is alive at another address is never replaced.
 
 use super::entry::{Membership, Types};
-use super::message::{Candidate, Lags, Question, Reply, Request, SINCE};
-use super::peer::{Peer, not_done, unavailable};
+use super::message::{Candidate, ConsensusRequest, INVITE_VERSION, Lags, LeaderReply, LeaderRequest};
+use super::peer::{Peer, unavailable, write_failure};
 use crate::{bootstrap, wire};
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
-use atoll_ports::transport::{Failure, Service, Transport};
+use atoll_ports::transport::{RpcError, Service, Transport};
 use futures::future::join_all;
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
@@ -26,16 +26,16 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// Timeout for a node's response to a liveness check.
-pub(super) const ALIVE: Duration = Duration::from_secs(1);
+pub(super) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeout for a join request or an invitation.
-pub(super) const ANSWERS: Duration = Duration::from_secs(5);
+pub(super) const JOIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of entries that a learner may be behind when it is promoted to voter.
-pub(super) const NEARLY: u64 = 100;
+pub(super) const MAX_PROMOTION_LAG: u64 = 100;
 
 /// Maximum time that a join request waits for the node to catch up. The node then retries.
-const CATCHING_UP: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The delay between two attempts to join.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -108,19 +108,19 @@ pub(super) fn roles(membership: &Membership, leader: Option<u64>) -> Vec<Member>
 /// # Errors
 /// Returns `InvalidAuthorization` if every node that responded belongs to another cluster.
 pub async fn check_cluster(transport: &dyn Transport, own: &str, addresses: &[String]) -> Result<()> {
-    let question = wire::encode(&Question::Name)?;
+    let request = wire::encode(&ConsensusRequest::Identify)?;
     let others = addresses.iter().filter(|address| *address != own);
-    let asked = others.map(|other| transport.ask(other, Service::Consensus, question.clone(), ALIVE));
-    let mut refusal = Ok(());
-    for answer in join_all(asked).await {
-        match answer {
-            Err(Failure::Answered(error)) if error.kind() == ErrorKind::InvalidAuthorization => refusal = Err(error),
+    let asked = others.map(|other| transport.call(other, Service::Consensus, request.clone(), LIVENESS_TIMEOUT));
+    let mut rejection = Ok(());
+    for response in join_all(asked).await {
+        match response {
+            Err(RpcError::Remote(error)) if error.kind() == ErrorKind::InvalidAuthorization => rejection = Err(error),
             // A node of this cluster rejects the request while it starts.
-            Ok(_) | Err(Failure::Answered(_)) => return Ok(()),
+            Ok(_) | Err(RpcError::Remote(_)) => return Ok(()),
             Err(_) => {}
         }
     }
-    refusal
+    rejection
 }
 
 type Changed = Result<ClientWriteResponse<Types>, RaftError<u64, ClientWriteError<u64, BasicNode>>>;
@@ -149,12 +149,12 @@ impl Peer {
                 if !asked.insert(address.clone()) {
                     continue;
                 }
-                match self.ask_at(&address, &self.candidate(), Instant::now() + ANSWERS).await {
-                    Ok(Reply::Joined(cluster)) => return Ok(cluster),
-                    Ok(Reply::Refused(error)) => return Err(error),
-                    Ok(Reply::Elsewhere(leader)) => leader.into_iter().for_each(|leader| next.push_front(leader)),
-                    Ok(Reply::Cleared) => {
-                        self.takes_part.store(true, Ordering::Release);
+                match self.call_at(&address, &self.join_request(), Instant::now() + JOIN_REQUEST_TIMEOUT).await {
+                    Ok(LeaderReply::Joined(cluster)) => return Ok(cluster),
+                    Ok(LeaderReply::Rejected(error)) => return Err(error),
+                    Ok(LeaderReply::NotLeader(leader)) => leader.into_iter().for_each(|leader| next.push_front(leader)),
+                    Ok(LeaderReply::Cleared) => {
+                        self.is_participating.store(true, Ordering::Release);
                         asked.remove(&address);
                         next.push_front(address);
                     }
@@ -168,20 +168,22 @@ impl Peer {
 
     /// Waits until one of the nodes at `addresses` reports its cluster ID.
     pub(super) async fn cluster_of(&self, addresses: &[String]) -> Result<Option<ClusterId>> {
-        let question = wire::encode_since(SINCE, &Question::Cluster)?;
+        let request = wire::encode_since(INVITE_VERSION, &ConsensusRequest::Cluster)?;
         let mut failures = FailureLog::new();
         loop {
             self.check_running()?;
-            let asked = addresses.iter().map(|at| self.transport.ask(at, Service::Consensus, question.clone(), ALIVE));
+            let asked = addresses
+                .iter()
+                .map(|at| self.transport.call(at, Service::Consensus, request.clone(), LIVENESS_TIMEOUT));
             let mut is_old = false;
-            for answer in join_all(asked).await {
-                match answer {
-                    Ok(answer) => {
-                        if let Some(cluster) = wire::decode::<Option<ClusterId>>(&answer)? {
+            for response in join_all(asked).await {
+                match response {
+                    Ok(response) => {
+                        if let Some(cluster) = wire::decode::<Option<ClusterId>>(&response)? {
                             return Ok(Some(cluster));
                         }
                     }
-                    Err(Failure::Answered(error)) if error.kind() == ErrorKind::NotSupported => is_old = true,
+                    Err(RpcError::Remote(error)) if error.kind() == ErrorKind::NotSupported => is_old = true,
                     Err(other) => failures.record(&other.error()),
                 }
             }
@@ -193,7 +195,7 @@ impl Peer {
     }
 
     /// Handles a join request on the leader.
-    pub(super) async fn admit(&self, candidate: Candidate) -> Result<Reply> {
+    pub(super) async fn admit(&self, candidate: Candidate) -> Result<LeaderReply> {
         let Some(cluster) = self.replica.read(|state| state.head.cluster) else {
             return Err(unavailable("the cluster is still being created"));
         };
@@ -202,7 +204,7 @@ impl Peer {
                 ErrorKind::NotInPrerequisiteState,
                 format!("node {} belongs to another cluster", candidate.node),
             );
-            return Ok(Reply::Refused(
+            return Ok(LeaderReply::Rejected(
                 error.hint("To join this cluster, start the node with an empty data directory."),
             ));
         }
@@ -210,18 +212,18 @@ impl Peer {
         let membership = metrics.membership_config.membership();
         let known = membership.get_node(&candidate.node).map(|node| node.addr.clone());
         match known {
-            Some(address) if address != candidate.address && self.has_twin_at(&candidate, &address).await => {
+            Some(address) if address != candidate.address && self.has_duplicate_at(&candidate, &address).await => {
                 let error = Error::new(
                     ErrorKind::DuplicateObject,
                     format!("node {} of this cluster is already running at {address}", candidate.node),
                 );
-                Ok(Reply::Refused(error.hint("Give the new node a different ID.")))
+                Ok(LeaderReply::Rejected(error.hint("Give the new node a different ID.")))
             }
-            Some(_) if candidate.is_blank => match self.dismiss(candidate.node).await? {
-                Reply::Done => Ok(Reply::Cleared),
+            Some(_) if candidate.is_blank => match self.remove_member(candidate.node).await? {
+                LeaderReply::Done => Ok(LeaderReply::Cleared),
                 other => Ok(other),
             },
-            None if candidate.is_blank => Ok(Reply::Cleared),
+            None if candidate.is_blank => Ok(LeaderReply::Cleared),
             Some(address) if address == candidate.address => self.promote(candidate, cluster).await,
             known => {
                 let nodes = BTreeMap::from([(candidate.node, BasicNode::new(&candidate.address))]);
@@ -231,33 +233,33 @@ impl Peer {
                 };
                 match self.raft.change_membership(change, true).await {
                     Ok(_) => self.promote(candidate, cluster).await,
-                    Err(error) => not_done(error),
+                    Err(error) => write_failure(error),
                 }
             }
         }
     }
 
     /// Promotes a member to voter once it has nearly caught up.
-    async fn promote(&self, candidate: Candidate, cluster: ClusterId) -> Result<Reply> {
+    async fn promote(&self, candidate: Candidate, cluster: ClusterId) -> Result<LeaderReply> {
         let node = candidate.node;
         let is_near = |metrics: &RaftMetrics<u64, BasicNode>| {
             let votes = metrics.membership_config.membership().voter_ids().any(|voter| voter == node);
-            votes || lags(metrics).and_then(|lags| *lags.get(&node)?).is_some_and(|lag| lag <= NEARLY)
+            votes || lags(metrics).and_then(|lags| *lags.get(&node)?).is_some_and(|lag| lag <= MAX_PROMOTION_LAG)
         };
-        if self.raft.wait(Some(CATCHING_UP)).metrics(is_near, "learner has caught up").await.is_err() {
-            return Ok(Reply::Wait);
+        if self.raft.wait(Some(CATCH_UP_TIMEOUT)).metrics(is_near, "learner has caught up").await.is_err() {
+            return Ok(LeaderReply::Wait);
         }
         match self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([node])), true).await {
-            Ok(_) => Ok(Reply::Joined(cluster)),
-            Err(error) => not_done(error),
+            Ok(_) => Ok(LeaderReply::Joined(cluster)),
+            Err(error) => write_failure(error),
         }
     }
 
     /// Handles a removal request on the leader.
-    pub(super) async fn dismiss(&self, node: u64) -> Result<Reply> {
+    pub(super) async fn remove_member(&self, node: u64) -> Result<LeaderReply> {
         let membership = self.raft.metrics().borrow().membership_config.membership().clone();
         if membership.get_node(&node).is_none() {
-            return Ok(Reply::Done);
+            return Ok(LeaderReply::Done);
         }
         let is_voter = membership.voter_ids().any(|voter| voter == node);
         if is_voter && membership.voter_ids().count() == 1 {
@@ -265,32 +267,36 @@ impl Peer {
                 ErrorKind::ObjectInUse,
                 format!("cannot remove node {node} because it is the only voter of the cluster"),
             );
-            return Ok(Reply::Refused(error));
+            return Ok(LeaderReply::Rejected(error));
         }
-        let gone = BTreeSet::from([node]);
+        let removed = BTreeSet::from([node]);
         if is_voter {
             // Demote the node to learner first and let it receive that change, so that it never starts an election
             // again.
-            let changed: Changed = self.raft.change_membership(ChangeMembers::RemoveVoters(gone.clone()), true).await;
+            let changed: Changed =
+                self.raft.change_membership(ChangeMembers::RemoveVoters(removed.clone()), true).await;
             let changed = match changed {
                 Ok(changed) => changed.log_id,
-                Err(error) => return not_done(error),
+                Err(error) => return write_failure(error),
             };
-            let has_heard = |metrics: &RaftMetrics<u64, BasicNode>| {
-                let heard = metrics.replication.as_ref().and_then(|all| all.get(&node));
-                heard.is_none_or(|last| *last >= Some(changed))
+            let has_replicated = |metrics: &RaftMetrics<u64, BasicNode>| {
+                let matched = metrics.replication.as_ref().and_then(|all| all.get(&node));
+                matched.is_none_or(|last| *last >= Some(changed))
             };
             // Ignore a timeout, because the node may be down.
-            let _ =
-                self.raft.wait(Some(ALIVE)).metrics(has_heard, "demoted node has received the membership change").await;
+            let _ = self
+                .raft
+                .wait(Some(LIVENESS_TIMEOUT))
+                .metrics(has_replicated, "demoted node has received the membership change")
+                .await;
         }
-        let changed: Changed = self.raft.change_membership(ChangeMembers::RemoveNodes(gone), true).await;
-        changed.map_or_else(not_done, |_| Ok(Reply::Done))
+        let changed: Changed = self.raft.change_membership(ChangeMembers::RemoveNodes(removed), true).await;
+        changed.map_or_else(write_failure, |_| Ok(LeaderReply::Done))
     }
 
     /// True if another process with the candidate's id runs at `address`. That address may also lead to the candidate
     /// itself, when it advertises a host name in place of its IP address or the other way round.
-    async fn has_twin_at(&self, candidate: &Candidate, address: &str) -> bool {
+    async fn has_duplicate_at(&self, candidate: &Candidate, address: &str) -> bool {
         if !self.is_alive(candidate.node, address).await {
             return false;
         }
@@ -301,14 +307,14 @@ impl Peer {
     }
 
     async fn is_alive(&self, node: u64, address: &str) -> bool {
-        let Ok(question) = wire::encode(&Question::Name) else { return false };
-        let answer = self.transport.ask(address, Service::Consensus, question, ALIVE).await;
-        answer.is_ok_and(|answer| wire::decode::<u64>(&answer).is_ok_and(|name| name == node))
+        let Ok(request) = wire::encode(&ConsensusRequest::Identify) else { return false };
+        let response = self.transport.call(address, Service::Consensus, request, LIVENESS_TIMEOUT).await;
+        response.is_ok_and(|response| wire::decode::<u64>(&response).is_ok_and(|name| name == node))
     }
 
     /// Builds this node's join request.
-    pub(super) fn candidate(&self) -> Request {
-        Request::Join(Candidate {
+    pub(super) fn join_request(&self) -> LeaderRequest {
+        LeaderRequest::Join(Candidate {
             node: self.me,
             address: self.address.to_string(),
             cluster: self.replica.read(|state| state.head.cluster),

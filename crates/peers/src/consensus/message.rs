@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The protocol version that introduced [`ConsensusRequest::Invite`] and [`ConsensusRequest::Cluster`].
-pub(super) const SINCE: u8 = 2;
+pub(super) const INVITE_VERSION: u8 = 2;
 
 /// A request from one replica to another.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Question {
+pub(super) enum ConsensusRequest {
     /// Raft's `AppendEntries`. The response is an [`Appended`].
     Append(AppendEntriesRequest<Types>),
     /// Raft's `RequestVote`. The response is a [`Voted`].
@@ -23,9 +23,9 @@ pub(super) enum Question {
     /// Raft's `InstallSnapshot`. The response is an [`Installed`].
     Install(InstallSnapshotRequest<Types>),
     /// A request that only the leader can handle. The response is a [`LeaderReply`].
-    Lead(Request),
+    ToLeader(LeaderRequest),
     /// Requests the node's ID.
-    Name,
+    Identify,
     /// Invites the node to join the cluster of the nodes at these addresses. The response is the address that the node
     /// will advertise.
     Invite(Vec<String>),
@@ -39,7 +39,7 @@ pub(super) type Installed = Result<InstallSnapshotResponse<u64>, SnapshotMismatc
 
 /// A request to the Raft leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Request {
+pub(super) enum LeaderRequest {
     /// Append these commands to the log.
     Write(Batch),
     /// Return the index that a reader must have applied for a linearizable read.
@@ -68,7 +68,7 @@ pub(super) struct Candidate {
 
 /// The response to a [`LeaderRequest`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Reply {
+pub(super) enum LeaderReply {
     /// The entries are committed, or the member is removed.
     Done,
     /// The read index.
@@ -80,16 +80,16 @@ pub(super) enum Reply {
     /// The request is in progress and must be repeated.
     Wait,
     /// The request is rejected permanently.
-    Refused(Error),
+    Rejected(Error),
     /// Another node is the leader. Contains its address, if known.
-    Elsewhere(Option<String>),
+    NotLeader(Option<String>),
     /// The members and their replication lag.
     Lags(Lags),
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::entry::{Command, Commit, CommitId, Founding};
+    use super::super::entry::{Command, Commit, CommitId, InitialState};
     use super::super::state::State;
     use super::*;
     use crate::wire;
@@ -112,10 +112,13 @@ mod tests {
         };
         let change = |key: &[u8], value: Option<&[u8]>| (key.to_vec(), value.map(|value| value.to_vec().into()));
         Batch(vec![
-            Command::Found(Arc::new(Founding { cluster: ClusterId(9), values: vec![(vec![1], vec![2, 3].into())] })),
+            Command::CreateCluster(Arc::new(InitialState {
+                cluster: ClusterId(9),
+                values: vec![(vec![1], vec![2, 3].into())],
+            })),
             Command::Commit(Arc::new(Commit {
                 id: CommitId { epoch: 2, run: 300, number: 4 },
-                settled: 3,
+                completed_below: 3,
                 changes: vec![change(b"a", Some(b"1")), change(b"b", None)],
             })),
             Command::Propose(Proposal { expected: None, value }),
@@ -127,7 +130,7 @@ mod tests {
     /// output, never change them: nodes that are not upgraded yet, and nodes that restart with an older log, depend on
     /// these encodings.
     #[test]
-    fn what_was_once_written_is_written_in_the_same_way() -> Result<(), Error> {
+    fn wire_format_is_stable() -> Result<(), Error> {
         let id = |index| LogId::new(CommittedLeaderId::new(8, 1), index);
         let nodes: BTreeMap<u64, BasicNode> = [(1, BasicNode::new("a:1")), (2, BasicNode::new("b:2"))].into();
         let membership = Membership::new(vec![BTreeSet::from([1])], nodes);
@@ -137,34 +140,34 @@ mod tests {
         let candidate = Candidate { node: 4, address: "d:4".into(), cluster: Some(ClusterId(9)), is_blank: true };
         let meta =
             SnapshotMeta { last_log_id: Some(id(9)), last_membership: Default::default(), snapshot_id: "s".into() };
-        let refusal = || Error::new(atoll_model::ErrorKind::ObjectInUse, "no").hint("h");
-        let questions = [
-            Question::Append(AppendEntriesRequest {
+        let rejection = || Error::new(atoll_model::ErrorKind::ObjectInUse, "no").hint("h");
+        let requests = [
+            ConsensusRequest::Append(AppendEntriesRequest {
                 vote,
                 prev_log_id: None,
                 entries: entries.collect(),
                 leader_commit,
             }),
-            Question::Vote(VoteRequest { vote, last_log_id: Some(id(9)) }),
-            Question::Install(InstallSnapshotRequest { vote, meta, offset: 5, data: vec![1, 2], done: true }),
-            Question::Lead(Request::Write(commands())),
-            Question::Lead(Request::ReadIndex),
-            Question::Lead(Request::Join(candidate)),
-            Question::Lead(Request::Remove(2)),
-            Question::Lead(Request::Lags),
-            Question::Name,
-            Question::Invite(vec!["a:1".into()]),
-            Question::Cluster,
+            ConsensusRequest::Vote(VoteRequest { vote, last_log_id: Some(id(9)) }),
+            ConsensusRequest::Install(InstallSnapshotRequest { vote, meta, offset: 5, data: vec![1, 2], done: true }),
+            ConsensusRequest::ToLeader(LeaderRequest::Write(commands())),
+            ConsensusRequest::ToLeader(LeaderRequest::ReadIndex),
+            ConsensusRequest::ToLeader(LeaderRequest::Join(candidate)),
+            ConsensusRequest::ToLeader(LeaderRequest::Remove(2)),
+            ConsensusRequest::ToLeader(LeaderRequest::Lags),
+            ConsensusRequest::Identify,
+            ConsensusRequest::Invite(vec!["a:1".into()]),
+            ConsensusRequest::Cluster,
         ];
         let replies = [
-            Reply::Done,
-            Reply::Index(300),
-            Reply::Joined(ClusterId(9)),
-            Reply::Cleared,
-            Reply::Wait,
-            Reply::Refused(refusal()),
-            Reply::Elsewhere(Some("a:1".into())),
-            Reply::Lags([(1, None), (2, Some(3))].into()),
+            LeaderReply::Done,
+            LeaderReply::Index(300),
+            LeaderReply::Joined(ClusterId(9)),
+            LeaderReply::Cleared,
+            LeaderReply::Wait,
+            LeaderReply::Rejected(rejection()),
+            LeaderReply::NotLeader(Some("a:1".into())),
+            LeaderReply::Lags([(1, None), (2, Some(3))].into()),
         ];
         let appended = [
             Appended::Success,
@@ -177,7 +180,7 @@ mod tests {
             [Ok(InstallSnapshotResponse { vote }), Err(SnapshotMismatch { expect: segment(1), got: segment(2) })];
         let mut state = State::default();
         commands().0.iter().for_each(|command| state.apply(command, |_| {}));
-        let written = questions.iter().map(wire::encode).chain(replies.iter().map(wire::encode));
+        let written = requests.iter().map(wire::encode).chain(replies.iter().map(wire::encode));
         let written = written.chain(appended.iter().map(wire::encode)).chain(installed.iter().map(wire::encode));
         let written = written.chain([
             wire::encode(&Voted { vote, vote_granted: true, last_log_id: Some(id(9)) }),

@@ -23,11 +23,11 @@
 mod commit;
 mod disk;
 mod entry;
-mod home;
 mod invitation;
 mod log;
 mod members;
 mod message;
+mod metadata_site;
 mod network;
 mod peer;
 mod record;
@@ -46,15 +46,15 @@ use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
 use atoll_ports::site::Site;
-use atoll_ports::transport::{Answerer, Transport};
+use atoll_ports::transport::{RpcHandler, Transport};
 use atoll_protocol::election::holder::{Proposal, Register};
 use atoll_protocol::election::nomination::Position;
 use atoll_storage::Store;
 use bytes::Bytes;
 use disk::Disk;
-use entry::{Command, Founding, Raft};
+use entry::{Command, InitialState, Raft};
 use log::Log;
-use message::{Question, Reply, Request};
+use message::{ConsensusRequest, LeaderReply, LeaderRequest};
 use network::Network;
 use openraft::{BasicNode, Config, SnapshotPolicy};
 use parking_lot::Mutex;
@@ -67,10 +67,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
-use writes::Writes;
+use writes::WriteQueue;
 
 /// Default timeout for a request to the cluster.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CLUSTER_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Settings of a Raft replica.
 #[derive(Clone, Debug)]
@@ -123,7 +123,7 @@ pub struct Consensus {
     peer: Peer,
     log: Log,
     disk: Disk,
-    writes: Writes,
+    writes: WriteQueue,
     members: watch::Receiver<Vec<Member>>,
     /// The channel for an invitation from a cluster, while this node is waiting for one.
     invitation: Mutex<Option<oneshot::Sender<Vec<String>>>>,
@@ -146,12 +146,12 @@ impl Consensus {
         let me = u64::from(options.me.0);
         let raft = Raft::new(me, config, network, log.clone(), replica.clone()).await.map_err(|e| stopped(&e))?;
         let is_initialized = raft.is_initialized().await.map_err(|e| stopped(&e))?;
-        let takes_part = Arc::new(AtomicBool::new(is_initialized));
+        let is_participating = Arc::new(AtomicBool::new(is_initialized));
         let members = upkeep::follow_members(&raft);
         let (address, lags, is_removed) = (options.address.into(), Arc::default(), Arc::default());
-        let peer = Peer { me, address, raft, replica, transport, takes_part, lags, is_removed };
+        let peer = Peer { me, address, raft, replica, transport, is_participating, lags, is_removed };
         tokio::spawn(upkeep::run(peer.clone(), log.clone()));
-        let writes = Writes::begin(peer.clone());
+        let writes = WriteQueue::begin(peer.clone());
         Ok(Arc::new(Consensus { peer, log, disk, writes, members, invitation: Mutex::default() }))
     }
 
@@ -166,7 +166,7 @@ impl Consensus {
     /// # Errors
     /// Returns `NotInPrerequisiteState` if the node already belongs to a cluster, and `ProgramLimit` if the values do
     /// not fit in one log entry. May also return `SiteUnavailable` or `Io`.
-    pub async fn found(&self, cluster: ClusterId, values: Vec<(Vec<u8>, Vec<u8>)>) -> Result<()> {
+    pub async fn create_cluster(&self, cluster: ClusterId, values: Vec<(Vec<u8>, Vec<u8>)>) -> Result<()> {
         if let Some(own) = self.cluster() {
             return Err(Error::new(
                 ErrorKind::NotInPrerequisiteState,
@@ -174,10 +174,10 @@ impl Consensus {
             ));
         }
         let values = values.into_iter().map(|(key, value)| (key, value.into())).collect();
-        let command = Command::Found(Arc::new(Founding { cluster, values }));
+        let command = Command::CreateCluster(Arc::new(InitialState { cluster, values }));
         commit::check_size(command.size())?;
         if self.peer.is_blank() {
-            self.peer.takes_part.store(true, Ordering::Release);
+            self.peer.is_participating.store(true, Ordering::Release);
             let this = BTreeMap::from([(self.peer.me, BasicNode::new(&*self.peer.address))]);
             self.peer
                 .raft
@@ -186,7 +186,7 @@ impl Consensus {
                 .map_err(|e| Error::internal(format!("could not create the cluster: {e}")))?;
         }
         self.writes.write(command).await?;
-        self.until(|| self.cluster().is_some()).await
+        self.wait_until(|| self.cluster().is_some()).await
     }
 
     /// Joins the cluster of any of the `seeds`, and waits without a timeout until this node is a voter. A member whose
@@ -197,7 +197,7 @@ impl Consensus {
     /// belongs to another cluster.
     pub async fn join(&self, seeds: &[String]) -> Result<ClusterId> {
         let cluster = self.peer.join(seeds).await?;
-        self.until(|| self.cluster().is_some()).await?;
+        self.wait_until(|| self.cluster().is_some()).await?;
         Ok(cluster)
     }
 
@@ -217,7 +217,7 @@ impl Consensus {
     /// Returns `ObjectInUse` if the node is the last voter. Returns `SiteUnavailable` on timeout, in which case the
     /// removal may still take effect.
     pub async fn remove(&self, node: NodeId) -> Result<()> {
-        self.peer.ask_leader(&Request::Remove(u64::from(node.0)), PATIENCE).await.map(|_| ())
+        self.peer.call_leader(&LeaderRequest::Remove(u64::from(node.0)), CLUSTER_REQUEST_TIMEOUT).await.map(|_| ())
     }
 
     /// Returns a watch that becomes true when peers report that this node has been removed.
@@ -239,7 +239,7 @@ impl Consensus {
     }
 
     /// Returns a watch of the members and their roles, without replication lag.
-    pub fn changes(&self) -> watch::Receiver<Vec<Member>> {
+    pub fn watch_members(&self) -> watch::Receiver<Vec<Member>> {
         self.members.clone()
     }
 
@@ -247,24 +247,26 @@ impl Consensus {
     ///
     /// # Errors
     /// Returns `SiteUnavailable` if the cluster does not respond.
-    pub async fn caught_up(&self) -> Result<()> {
-        let Reply::Index(upto) = self.peer.ask_leader(&Request::ReadIndex, PATIENCE).await? else {
+    pub async fn wait_until_caught_up(&self) -> Result<()> {
+        let LeaderReply::Index(upto) =
+            self.peer.call_leader(&LeaderRequest::ReadIndex, CLUSTER_REQUEST_TIMEOUT).await?
+        else {
             return Err(Error::internal("the leader did not return a read index"));
         };
         let mut index = self.peer.replica.index();
-        let applied = timeout(PATIENCE, index.wait_for(|index| *index >= upto)).await;
+        let applied = timeout(CLUSTER_REQUEST_TIMEOUT, index.wait_for(|index| *index >= upto)).await;
         applied.map(|_| ()).map_err(|_| unavailable("this node is not receiving committed log entries"))
     }
 
     /// Returns the cluster metadata as a site, for transactions in `epoch`. Reads and writes fail once a later epoch
     /// has started. Writes also fail once `run` has been [fenced](Consensus::fence).
-    pub fn home(self: &Arc<Self>, epoch: u64, run: u64) -> Arc<dyn Site> {
-        home::site(self.clone(), epoch, run)
+    pub fn metadata_site(self: &Arc<Self>, epoch: u64, run: u64) -> Arc<dyn Site> {
+        metadata_site::site(self.clone(), epoch, run)
     }
 
     /// Generates a random ID that distinguishes the commits of one incarnation from those of all others, including
     /// earlier ones of this node.
-    pub fn draw_run() -> u64 {
+    pub fn generate_run_id() -> u64 {
         rand::random()
     }
 
@@ -275,7 +277,7 @@ impl Consensus {
     /// Returns `SiteUnavailable` on timeout, in which case the fence may still take effect.
     pub async fn fence(&self, epoch: u64, run: u64) -> Result<()> {
         self.writes.write(Command::Fence { epoch, run }).await?;
-        self.caught_up().await
+        self.wait_until_caught_up().await
     }
 
     /// Returns a metadata value from this node's applied state, which may be behind the cluster's.
@@ -296,10 +298,12 @@ impl Consensus {
     }
 
     /// Waits until `condition` holds, rechecking it whenever an entry is applied.
-    async fn until(&self, holds: impl Fn() -> bool) -> Result<()> {
+    async fn wait_until(&self, condition: impl Fn() -> bool) -> Result<()> {
         let mut index = self.peer.replica.index();
-        let applied = async { while !holds() && index.changed().await.is_ok() {} };
-        timeout(PATIENCE, applied).await.map_err(|_| unavailable("this node is not receiving committed log entries"))
+        let applied = async { while !condition() && index.changed().await.is_ok() {} };
+        timeout(CLUSTER_REQUEST_TIMEOUT, applied)
+            .await
+            .map_err(|_| unavailable("this node is not receiving committed log entries"))
     }
 }
 
@@ -313,11 +317,12 @@ impl fmt::Debug for Consensus {
 }
 
 #[dyn_async]
-impl Answerer for Consensus {
-    async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes> {
+impl RpcHandler for Consensus {
+    async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
         let Peer { raft, me, .. } = &self.peer;
-        let question = wire::decode(&question)?;
-        let is_of_raft = matches!(question, Question::Append(_) | Question::Vote(_) | Question::Install(_));
+        let request = wire::decode(&request)?;
+        let is_of_raft =
+            matches!(request, ConsensusRequest::Append(_) | ConsensusRequest::Vote(_) | ConsensusRequest::Install(_));
         if is_of_raft && u64::from(from.0) == *me {
             // This node has taken over another member's address. Its vote must not count twice.
             return Err(unavailable("a message for another node was delivered to its sender"));
@@ -328,23 +333,23 @@ impl Answerer for Consensus {
         if is_of_raft && self.disk.is_full() {
             return Err(unavailable("the disk of this node is full"));
         }
-        match question {
-            Question::Append(rpc) => wire::encode(&raft.append_entries(rpc).await.map_err(peer::broken)?),
-            Question::Vote(rpc) => wire::encode(&raft.vote(rpc).await.map_err(peer::broken)?),
-            Question::Install(rpc) => {
+        match request {
+            ConsensusRequest::Append(rpc) => wire::encode(&raft.append_entries(rpc).await.map_err(peer::fatal_error)?),
+            ConsensusRequest::Vote(rpc) => wire::encode(&raft.vote(rpc).await.map_err(peer::fatal_error)?),
+            ConsensusRequest::Install(rpc) => {
                 let installed: message::Installed = match raft.install_snapshot(rpc).await {
                     Ok(installed) => Ok(installed),
                     Err(error) => Err(peer::mismatch(error)?),
                 };
                 wire::encode(&installed)
             }
-            Question::Lead(request) => {
-                let led = timeout(peer::PATIENCE, self.peer.lead(request)).await;
-                wire::encode(&led.unwrap_or_else(|_| Err(unavailable("the leader cannot reach a majority")))?)
+            ConsensusRequest::ToLeader(request) => {
+                let result = timeout(peer::LEADER_REQUEST_TIMEOUT, self.peer.handle_as_leader(request)).await;
+                wire::encode(&result.unwrap_or_else(|_| Err(unavailable("the leader cannot reach a majority")))?)
             }
-            Question::Name => wire::encode(me),
-            Question::Invite(members) => wire::encode(&self.hear(members)?),
-            Question::Cluster => wire::encode(&self.cluster()),
+            ConsensusRequest::Identify => wire::encode(me),
+            ConsensusRequest::Invite(members) => wire::encode(&self.accept_invitation(members)?),
+            ConsensusRequest::Cluster => wire::encode(&self.cluster()),
         }
     }
 }

@@ -6,9 +6,9 @@
 //! heartbeats are sent alongside it, and its retries wait for the same response.
 
 use super::entry::{LogId, Types};
-use super::message::{Appended, Installed, Question, Voted};
+use super::message::{Appended, ConsensusRequest, Installed, Voted};
 use crate::wire;
-use atoll_ports::transport::{Failure, Service, Transport};
+use atoll_ports::transport::{RpcError, Service, Transport};
 use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest};
@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 /// Timeout for an append with entries.
-const ARRIVES: Duration = Duration::from_secs(30);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The factory for connections to other replicas.
 pub(super) struct Network {
@@ -32,26 +32,26 @@ pub(super) struct Network {
 
 /// The connection to one replica.
 pub(super) struct Link {
-    way: Way,
+    client: RpcClient,
     target: u64,
     /// An append that Raft abandoned before its response arrived.
-    under_way: Option<UnderWay>,
+    in_flight: Option<InFlightAppend>,
 }
 
 #[derive(Clone)]
-struct Way {
+struct RpcClient {
     transport: Arc<dyn Transport>,
     address: String,
     pause: Duration,
 }
 
-struct UnderWay {
-    append: Append,
-    answer: JoinHandle<Result<Appended, Unreachable>>,
+struct InFlightAppend {
+    append: AppendId,
+    response: JoinHandle<Result<Appended, Unreachable>>,
 }
 
 /// The identity of an append: the leader's vote, the preceding entry and the last entry.
-type Append = (Vote<u64>, Option<LogId>, Option<LogId>);
+type AppendId = (Vote<u64>, Option<LogId>, Option<LogId>);
 
 type Failed<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
 
@@ -59,31 +59,31 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Link {
-        let way = Way { transport: self.transport.clone(), address: node.addr.clone(), pause: self.pause };
-        Link { way, target, under_way: None }
+        let client = RpcClient { transport: self.transport.clone(), address: node.addr.clone(), pause: self.pause };
+        Link { client, target, in_flight: None }
     }
 }
 
-impl Way {
-    async fn ask<T: DeserializeOwned>(&self, question: &Question, within: Duration) -> Result<T, Unreachable> {
-        let answered = async {
-            let question = wire::encode(question).map_err(Failure::Answered)?;
-            let answer = self.transport.ask(&self.address, Service::Consensus, question, within).await?;
-            wire::decode(&answer).map_err(Failure::Answered)
+impl RpcClient {
+    async fn call<T: DeserializeOwned>(&self, request: &ConsensusRequest, timeout: Duration) -> Result<T, Unreachable> {
+        let result = async {
+            let request = wire::encode(request).map_err(RpcError::Remote)?;
+            let response = self.transport.call(&self.address, Service::Consensus, request, timeout).await?;
+            wire::decode(&response).map_err(RpcError::Remote)
         };
-        answered.await.map_err(|failure| Unreachable::new(&failure))
+        result.await.map_err(|failure| Unreachable::new(&failure))
     }
 
     async fn append(self, rpc: AppendEntriesRequest<Types>) -> Result<Appended, Unreachable> {
-        let heartbeat = Question::Append(AppendEntriesRequest { entries: vec![], ..rpc.clone() });
-        let append = Question::Append(rpc);
-        let mut answer = pin!(self.ask(&append, ARRIVES));
+        let heartbeat = ConsensusRequest::Append(AppendEntriesRequest { entries: vec![], ..rpc.clone() });
+        let append = ConsensusRequest::Append(rpc);
+        let mut response = pin!(self.call(&append, APPEND_TIMEOUT));
         loop {
             tokio::select! {
-                answer = &mut answer => return answer,
+                response = &mut response => return response,
                 () = sleep(self.pause) => {
                     // The response to the heartbeat is not needed.
-                    let _ = self.ask::<Appended>(&heartbeat, self.pause).await;
+                    let _ = self.call::<Appended>(&heartbeat, self.pause).await;
                 }
             }
         }
@@ -97,20 +97,20 @@ impl RaftNetwork<Types> for Link {
         option: RPCOption,
     ) -> Result<Appended, Failed> {
         let Some(last) = rpc.entries.last() else {
-            return Ok(self.way.ask(&Question::Append(rpc), option.hard_ttl()).await?);
+            return Ok(self.client.call(&ConsensusRequest::Append(rpc), option.hard_ttl()).await?);
         };
         let append = (rpc.vote, rpc.prev_log_id, Some(last.log_id));
-        let under_way = self.under_way.take().filter(|under_way| under_way.append == append);
-        let begin = || UnderWay { append, answer: tokio::spawn(self.way.clone().append(rpc)) };
+        let in_flight = self.in_flight.take().filter(|in_flight| in_flight.append == append);
+        let begin = || InFlightAppend { append, response: tokio::spawn(self.client.clone().append(rpc)) };
         // Store the append in `self`, because this call may be cancelled at any time.
-        let under_way = self.under_way.insert(under_way.unwrap_or_else(begin));
-        let answer = (&mut under_way.answer).await;
-        self.under_way = None;
-        Ok(answer.unwrap_or_else(|panic| Err(Unreachable::new(&panic)))?)
+        let in_flight = self.in_flight.insert(in_flight.unwrap_or_else(begin));
+        let response = (&mut in_flight.response).await;
+        self.in_flight = None;
+        Ok(response.unwrap_or_else(|panic| Err(Unreachable::new(&panic)))?)
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Result<Voted, Failed> {
-        Ok(self.way.ask(&Question::Vote(rpc), option.hard_ttl()).await?)
+        Ok(self.client.call(&ConsensusRequest::Vote(rpc), option.hard_ttl()).await?)
     }
 
     async fn install_snapshot(
@@ -118,7 +118,7 @@ impl RaftNetwork<Types> for Link {
         rpc: InstallSnapshotRequest<Types>,
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, Failed<InstallSnapshotError>> {
-        let installed: Installed = self.way.ask(&Question::Install(rpc), option.hard_ttl()).await?;
+        let installed: Installed = self.client.call(&ConsensusRequest::Install(rpc), option.hard_ttl()).await?;
         installed.map_err(|mismatch| {
             let error = RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch));
             RPCError::RemoteError(RemoteError::new(self.target, error))
@@ -126,6 +126,6 @@ impl RaftNetwork<Types> for Link {
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(self.way.pause))
+        Backoff::new(std::iter::repeat(self.client.pause))
     }
 }

@@ -4,7 +4,7 @@
 
 use super::entry::Raft;
 use super::members::lags;
-use super::message::{Lags, Question, Reply, Request};
+use super::message::{ConsensusRequest, Lags, LeaderReply, LeaderRequest};
 use super::replica::Replica;
 use crate::wire;
 use atoll_model::{Error, ErrorKind, Result};
@@ -20,10 +20,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Timeout for a request to one leader, which may be partitioned from the other nodes.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const LEADER_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay before an undelivered request is retried, unless the Raft state changes sooner.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 pub(super) struct Peer {
@@ -33,7 +33,7 @@ pub(super) struct Peer {
     pub(super) replica: Replica,
     pub(super) transport: Arc<dyn Transport>,
     /// True if this replica accepts Raft requests (see `members`).
-    pub(super) takes_part: Arc<AtomicBool>,
+    pub(super) is_participating: Arc<AtomicBool>,
     /// The replication lag last reported by the leader, if that is another node.
     pub(super) lags: Arc<Mutex<Lags>>,
     /// Set when peers report that this node has been removed.
@@ -50,7 +50,7 @@ pub(super) fn stopped(fatal: &Fatal<u64>) -> Error {
 }
 
 /// Converts the error of a call that fails only if the replica has stopped.
-pub(super) fn broken(error: RaftError<u64>) -> Error {
+pub(super) fn fatal_error(error: RaftError<u64>) -> Error {
     match error {
         RaftError::Fatal(fatal) => stopped(&fatal),
         RaftError::APIError(never) => match never {},
@@ -66,8 +66,8 @@ pub(super) fn mismatch(error: RaftError<u64, InstallSnapshotError>) -> Result<Sn
 }
 
 /// Builds the error for a cluster without a majority or a reachable leader.
-pub(super) fn unavailable(why: impl std::fmt::Display) -> Error {
-    Error::new(ErrorKind::SiteUnavailable, format!("cluster consensus is unavailable: {why}"))
+pub(super) fn unavailable(cause: impl std::fmt::Display) -> Error {
+    Error::new(ErrorKind::SiteUnavailable, format!("cluster consensus is unavailable: {cause}"))
         .hint("A majority of the voting nodes must be running and able to reach each other.")
 }
 
@@ -79,11 +79,11 @@ impl Peer {
 
     /// Returns true if this replica has no log and no cluster's permission to start one.
     pub(super) fn is_blank(&self) -> bool {
-        !self.takes_part.load(Ordering::Acquire)
+        !self.is_participating.load(Ordering::Acquire)
     }
 
     /// Returns true if this node considers itself the leader.
-    pub(super) fn leads(&self) -> bool {
+    pub(super) fn is_leader(&self) -> bool {
         self.raft.server_metrics().borrow().state == ServerState::Leader
     }
 
@@ -106,15 +106,15 @@ impl Peer {
     /// # Errors
     /// Returns the leader's error if it rejects the request. Returns `SiteUnavailable` on timeout, in which case the
     /// request may still take effect.
-    pub(super) async fn ask_leader(&self, request: &Request, within: Duration) -> Result<Reply> {
+    pub(super) async fn call_leader(&self, request: &LeaderRequest, within: Duration) -> Result<LeaderReply> {
         let until = Instant::now() + within;
         let mut changes = self.raft.server_metrics();
-        let mut told = None;
+        let mut redirected_to = None;
         loop {
             self.check_running()?;
-            let is_told = told.is_some();
+            let was_redirected = redirected_to.is_some();
             let known = self.leader();
-            let failure = match told.take().or_else(|| known.clone()) {
+            let failure = match redirected_to.take().or_else(|| known.clone()) {
                 None => unavailable("there is no leader"),
                 Some(address) => {
                     let replaced = changes.wait_for(|metrics| {
@@ -122,14 +122,14 @@ impl Peer {
                         now != known && now.as_deref() != Some(&*address)
                     });
                     let reply = tokio::select! {
-                        reply = self.ask_at(&address, request, until) => reply,
-                        _ = replaced => Ok(Reply::Elsewhere(None)),
+                        reply = self.call_at(&address, request, until) => reply,
+                        _ = replaced => Ok(LeaderReply::NotLeader(None)),
                     };
                     match reply {
-                        Ok(Reply::Refused(error)) => return Err(error),
-                        Ok(Reply::Wait) => unavailable("the request is still in progress"),
-                        Ok(Reply::Elsewhere(other)) => {
-                            told = other.filter(|other| *other != address);
+                        Ok(LeaderReply::Rejected(error)) => return Err(error),
+                        Ok(LeaderReply::Wait) => unavailable("the request is still in progress"),
+                        Ok(LeaderReply::NotLeader(other)) => {
+                            redirected_to = other.filter(|other| *other != address);
                             unavailable(format!("the node at {address} is no longer the leader"))
                         }
                         Ok(reply) => return Ok(reply),
@@ -137,77 +137,77 @@ impl Peer {
                     }
                 }
             };
-            if told.is_some() && !is_told {
+            if redirected_to.is_some() && !was_redirected {
                 continue;
             }
-            if Instant::now() + PAUSE > until {
+            if Instant::now() + RETRY_DELAY > until {
                 return Err(failure);
             }
             // Retry after the delay even if nothing has changed.
-            let _ = timeout(PAUSE, changes.changed()).await;
+            let _ = timeout(RETRY_DELAY, changes.changed()).await;
         }
     }
 
     /// Sends a request to one node, which may be this node.
-    pub(super) async fn ask_at(&self, address: &str, request: &Request, until: Instant) -> Result<Reply> {
-        let until = until.min(Instant::now() + PATIENCE);
+    pub(super) async fn call_at(&self, address: &str, request: &LeaderRequest, until: Instant) -> Result<LeaderReply> {
+        let until = until.min(Instant::now() + LEADER_REQUEST_TIMEOUT);
         if *address == *self.address {
-            let asked = timeout_at(until, self.lead(request.clone()));
-            return asked.await.unwrap_or_else(|_| Err(unavailable("the leader cannot reach a majority")));
+            let call = timeout_at(until, self.handle_as_leader(request.clone()));
+            return call.await.unwrap_or_else(|_| Err(unavailable("the leader cannot reach a majority")));
         }
-        let question = wire::encode(&Question::Lead(request.clone()))?;
+        let message = wire::encode(&ConsensusRequest::ToLeader(request.clone()))?;
         let within = until.saturating_duration_since(Instant::now());
-        wire::decode(&self.transport.ask(address, Service::Consensus, question, within).await?)
+        wire::decode(&self.transport.call(address, Service::Consensus, message, within).await?)
     }
 
     /// Handles a request if this node is the leader.
-    pub(super) async fn lead(&self, request: Request) -> Result<Reply> {
+    pub(super) async fn handle_as_leader(&self, request: LeaderRequest) -> Result<LeaderReply> {
         match request {
-            Request::Write(batch) => match self.raft.client_write(batch).await {
-                Ok(_) => Ok(Reply::Done),
-                Err(error) => not_done(error),
+            LeaderRequest::Write(batch) => match self.raft.client_write(batch).await {
+                Ok(_) => Ok(LeaderReply::Done),
+                Err(error) => write_failure(error),
             },
-            Request::ReadIndex => self.read_index().await,
-            Request::Join(candidate) => self.if_it_leads(self.admit(candidate)).await,
-            Request::Remove(node) => self.if_it_leads(self.dismiss(node)).await,
-            Request::Lags => self.if_it_leads(async { Ok(self.lags()) }).await,
+            LeaderRequest::ReadIndex => self.read_index().await,
+            LeaderRequest::Join(candidate) => self.run_if_leader(self.admit(candidate)).await,
+            LeaderRequest::Remove(node) => self.run_if_leader(self.remove_member(node)).await,
+            LeaderRequest::Lags => self.run_if_leader(async { Ok(self.lags()) }).await,
         }
     }
 
     /// Runs `action` only after confirming leadership, because other nodes may have an outdated member list.
-    async fn if_it_leads(&self, act: impl Future<Output = Result<Reply>>) -> Result<Reply> {
+    async fn run_if_leader(&self, action: impl Future<Output = Result<LeaderReply>>) -> Result<LeaderReply> {
         match self.read_index().await? {
-            Reply::Index(_) => act.await,
+            LeaderReply::Index(_) => action.await,
             other => Ok(other),
         }
     }
 
-    fn lags(&self) -> Reply {
+    fn lags(&self) -> LeaderReply {
         let metrics = self.raft.metrics().borrow().clone();
         // An uncommitted membership change may still be discarded.
-        let is_settled = metrics.membership_config.log_id().as_ref() <= metrics.last_applied.as_ref();
-        lags(&metrics).filter(|_| is_settled).map_or(Reply::Wait, Reply::Lags)
+        let is_committed = metrics.membership_config.log_id().as_ref() <= metrics.last_applied.as_ref();
+        lags(&metrics).filter(|_| is_committed).map_or(LeaderReply::Wait, LeaderReply::Lags)
     }
 
-    async fn read_index(&self) -> Result<Reply> {
+    async fn read_index(&self) -> Result<LeaderReply> {
         use openraft::error::CheckIsLeaderError::{ForwardToLeader, QuorumNotEnough};
         match self.raft.get_read_log_id().await {
-            Ok((upto, _)) => Ok(Reply::Index(upto.map_or(0, |upto| upto.index))),
-            Err(RaftError::APIError(ForwardToLeader(other))) => Ok(elsewhere(other)),
+            Ok((upto, _)) => Ok(LeaderReply::Index(upto.map_or(0, |upto| upto.index))),
+            Err(RaftError::APIError(ForwardToLeader(other))) => Ok(redirect(other)),
             Err(RaftError::APIError(QuorumNotEnough(_))) => Err(unavailable("the leader cannot reach a majority")),
             Err(RaftError::Fatal(fatal)) => Err(stopped(&fatal)),
         }
     }
 }
 
-fn elsewhere(other: ForwardToLeader<u64, BasicNode>) -> Reply {
-    Reply::Elsewhere(other.leader_node.map(|node| node.addr))
+fn redirect(other: ForwardToLeader<u64, BasicNode>) -> LeaderReply {
+    LeaderReply::NotLeader(other.leader_node.map(|node| node.addr))
 }
 
 /// Converts a failed log write to a redirect or an error.
-pub(super) fn not_done(error: RaftError<u64, ClientWriteError<u64, BasicNode>>) -> Result<Reply> {
+pub(super) fn write_failure(error: RaftError<u64, ClientWriteError<u64, BasicNode>>) -> Result<LeaderReply> {
     match error {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(other)) => Ok(elsewhere(other)),
+        RaftError::APIError(ClientWriteError::ForwardToLeader(other)) => Ok(redirect(other)),
         // Another membership change is in progress.
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => Err(unavailable(error)),
         RaftError::Fatal(fatal) => Err(stopped(&fatal)),

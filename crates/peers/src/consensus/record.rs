@@ -11,7 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// Length of the checksum in bytes.
-const CHECK: usize = 4;
+const CHECKSUM_LEN: usize = 4;
 
 pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
     let body = wire::encode(value)?;
@@ -19,16 +19,21 @@ pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
 }
 
 /// Decodes a record. `description` names it in error messages.
-pub(super) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T> {
-    let damaged = |why: &str| Error::new(ErrorKind::DataCorrupted, format!("{what} is corrupted: {why}"));
-    let Some((check, body)) = bytes.split_first_chunk::<CHECK>() else { return Err(damaged("record is too short")) };
+pub(super) fn decode<T: DeserializeOwned>(description: &str, bytes: &[u8]) -> Result<T> {
+    let corrupted =
+        |reason: &str| Error::new(ErrorKind::DataCorrupted, format!("{description} is corrupted: {reason}"));
+    let Some((check, body)) = bytes.split_first_chunk::<CHECKSUM_LEN>() else {
+        return Err(corrupted("record is too short"));
+    };
     if u32::from_le_bytes(*check) != crc32fast::hash(body) {
-        return Err(damaged("checksum mismatch"));
+        return Err(corrupted("checksum mismatch"));
     }
     wire::decode(body).map_err(|error| match error.kind() {
-        ErrorKind::NotSupported => Error::unsupported(format!("{what} was written by an unsupported version of Atoll"))
-            .hint("Start the version that wrote it, or a newer one."),
-        _ => damaged(error.message()),
+        ErrorKind::NotSupported => {
+            Error::unsupported(format!("{description} was written by an unsupported version of Atoll"))
+                .hint("Start the version that wrote it, or a newer one.")
+        }
+        _ => corrupted(error.message()),
     })
 }
 
@@ -90,17 +95,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damage_and_newer_versions_are_found() -> Result<()> {
+    fn detects_corruption_and_newer_versions() -> Result<()> {
         let value = (7u64, Value::from(vec![1, 2, 3]));
         let bytes = encode(&value)?;
         assert_eq!(decode::<(u64, Value)>("the pair", &bytes)?, value);
         for at in 0..bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 1;
-            assert!(decode::<(u64, Value)>("the pair", &damaged).is_err(), "byte {at}");
+            let mut corrupted = bytes.clone();
+            corrupted[at] ^= 1;
+            assert!(decode::<(u64, Value)>("the pair", &corrupted).is_err(), "byte {at}");
             assert!(decode::<(u64, Value)>("the pair", &bytes[..at]).is_err(), "cut at {at}");
         }
-        let newer = [&[u8::MAX], &bytes[CHECK + 1..]].concat();
+        let newer = [&[u8::MAX], &bytes[CHECKSUM_LEN + 1..]].concat();
         let newer = [&crc32fast::hash(&newer).to_le_bytes(), &newer[..]].concat();
         assert_eq!(decode::<(u64, Value)>("the pair", &newer).map_err(|e| e.kind()), Err(ErrorKind::NotSupported));
         Ok(())

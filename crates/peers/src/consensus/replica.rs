@@ -12,9 +12,9 @@
 
 use super::disk::Disk;
 use super::entry::{Batch, Command, CommitId, LogId, Membership, StorageError, Types};
-use super::log::{Arrivals, Stored, failed};
+use super::log::{ArrivalTimes, StoredIndex, failed};
 use super::record::{self, Value};
-use super::state::{Fate, Head, State};
+use super::state::{CommitOutcome, Head, State};
 use atoll_model::{Error, Result, Timestamp};
 use atoll_protocol::election::holder::Register;
 use atoll_storage::{Space, Txn, TxnOptions};
@@ -46,27 +46,27 @@ struct Shared {
     applied: RwLock<Applied>,
     index: watch::Sender<u64>,
     register: watch::Sender<Option<Register>>,
-    arrivals: Arrivals,
-    stored: Stored,
+    arrivals: ArrivalTimes,
+    stored: StoredIndex,
     /// The time at which the last register change was appended to the log.
-    heard: Mutex<Instant>,
+    register_arrived_at: Mutex<Instant>,
 }
 
 struct Applied {
     position: Position,
     state: State,
     /// The number of commits started on this node.
-    begun: u64,
+    commits_started: u64,
     /// The commits whose outcome is not known yet, with their waiters.
-    open: BTreeMap<CommitId, oneshot::Sender<Fate>>,
+    open: BTreeMap<CommitId, oneshot::Sender<CommitOutcome>>,
 }
 
 /// A commit whose outcome is not known yet.
-pub(super) struct Open {
+pub(super) struct PendingCommit {
     pub(super) id: CommitId,
     /// All commits with lower numbers have completed.
-    pub(super) settled: u64,
-    pub(super) fate: oneshot::Receiver<Fate>,
+    pub(super) completed_below: u64,
+    pub(super) outcome: oneshot::Receiver<CommitOutcome>,
 }
 
 /// The last applied entry and the membership as of that entry.
@@ -88,7 +88,7 @@ fn key(value: &[u8]) -> Vec<u8> {
 }
 
 impl Replica {
-    pub(super) fn open(disk: Disk, arrivals: Arrivals, stored: Stored) -> Result<Replica> {
+    pub(super) fn open(disk: Disk, arrivals: ArrivalTimes, stored: StoredIndex) -> Result<Replica> {
         let space = disk.store.space(SPACE)?;
         let txn = disk.store.begin(TxnOptions { read_only: true, ..TxnOptions::default() });
         let head = txn.get(&space, HEAD)?;
@@ -99,16 +99,17 @@ impl Replica {
             let (key, value) = entry?;
             values.insert(key[1..].to_vec(), record::decode("stored cluster metadata value", value.payload())?);
         }
-        stored.is(position.index());
+        stored.set(position.index());
         let (index, register) = (watch::Sender::new(position.index()), watch::Sender::new(head.register));
-        let applied = RwLock::new(Applied { position, state: State { head, values }, begun: 0, open: BTreeMap::new() });
-        let heard = Mutex::new(Instant::now());
-        Ok(Replica(Arc::new(Shared { disk, space, applied, index, register, arrivals, stored, heard })))
+        let applied =
+            RwLock::new(Applied { position, state: State { head, values }, commits_started: 0, open: BTreeMap::new() });
+        let register_arrived_at = Mutex::new(Instant::now());
+        Ok(Replica(Arc::new(Shared { disk, space, applied, index, register, arrivals, stored, register_arrived_at })))
     }
 
     /// Calls `reader` with the current state.
-    pub(super) fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        look(&self.0.applied.read().state)
+    pub(super) fn read<T>(&self, reader: impl FnOnce(&State) -> T) -> T {
+        reader(&self.0.applied.read().state)
     }
 
     /// Returns a watch of the index of the last applied entry.
@@ -124,7 +125,7 @@ impl Replica {
     /// Returns the time since the last register change reached this node, whether or not it was committed then. If the
     /// caller read the register first, the result may belong to a later change, and so be smaller.
     pub(super) fn register_age(&self) -> Duration {
-        self.0.heard.lock().elapsed()
+        self.0.register_arrived_at.lock().elapsed()
     }
 
     pub(super) fn register(&self) -> watch::Receiver<Option<Register>> {
@@ -133,18 +134,18 @@ impl Replica {
 
     /// Registers a commit in `epoch`. Each committing transaction has one, so their number is bounded by the number of
     /// sessions.
-    pub(super) fn open_commit(&self, epoch: u64, run: u64) -> Open {
-        let (tell, fate) = oneshot::channel();
+    pub(super) fn open_commit(&self, epoch: u64, run: u64) -> PendingCommit {
+        let (sender, outcome) = oneshot::channel();
         let mut applied = self.0.applied.write();
-        applied.begun += 1;
-        let id = CommitId { epoch, run, number: applied.begun };
+        applied.commits_started += 1;
+        let id = CommitId { epoch, run, number: applied.commits_started };
         let first = applied.open.range(CommitId { number: 0, ..id }..id).next().map_or(id, |(first, _)| *first);
-        match applied.state.head.fate(&id) {
+        match applied.state.head.outcome(&id) {
             // The send cannot fail, because the receiver is still in scope.
-            Some(fate) => drop(tell.send(fate)),
-            None => drop(applied.open.insert(id, tell)),
+            Some(outcome) => drop(sender.send(outcome)),
+            None => drop(applied.open.insert(id, sender)),
         }
-        Open { id, settled: first.number, fate }
+        PendingCommit { id, completed_below: first.number, outcome }
     }
 
     async fn store(&self, changes: Changes, durable: bool) -> Result<()> {
@@ -161,12 +162,12 @@ impl Replica {
             txn.put(space, HEAD, &head)
         };
         disk.commit(durable, put).await?;
-        stored.is(index);
+        stored.set(index);
         Ok(())
     }
 
     /// Applies entries in memory. Returns the changes for the store and the number of entries.
-    fn take(&self, entries: impl Iterator<Item = Entry<Types>>) -> (Changes, usize) {
+    fn apply_in_memory(&self, entries: impl Iterator<Item = Entry<Types>>) -> (Changes, usize) {
         let mut applied = self.0.applied.write();
         let Applied { position, state, .. } = &mut *applied;
         let (mut touched, mut count) = (BTreeSet::new(), 0);
@@ -182,7 +183,7 @@ impl Replica {
                         });
                     }
                     if commands.iter().any(|command| matches!(command, Command::Propose(_))) {
-                        *self.0.heard.lock() = self.0.arrivals.of(entry.log_id.index);
+                        *self.0.register_arrived_at.lock() = self.0.arrivals.of(entry.log_id.index);
                     }
                 }
                 EntryPayload::Membership(membership) => {
@@ -195,7 +196,7 @@ impl Replica {
             (key, value)
         });
         let changes = Changes { position: position.clone(), head: state.head.clone(), values: values.collect() };
-        self.announce(&mut applied);
+        self.notify_waiters(&mut applied);
         (changes, count)
     }
 
@@ -203,28 +204,28 @@ impl Replica {
     fn replace(&self, position: Position, state: State) -> Changes {
         let mut applied = self.0.applied.write();
         // The snapshot's last register change may be arbitrarily recent.
-        *self.0.heard.lock() = Instant::now();
+        *self.0.register_arrived_at.lock() = Instant::now();
         let old = std::mem::replace(&mut applied.state, state);
         applied.position = position.clone();
         let mut values: BTreeMap<_, _> = old.values.into_keys().map(|key| (key, None)).collect();
         values.extend(applied.state.values.iter().map(|(key, value)| (key.clone(), Some(value.clone()))));
         let changes = Changes { position, head: applied.state.head.clone(), values };
-        self.announce(&mut applied);
+        self.notify_waiters(&mut applied);
         changes
     }
 
     /// Wakes the waiters for the newly applied state. The state lock is held here, so no code may take that lock while
     /// it borrows one of the watches.
-    fn announce(&self, applied: &mut Applied) {
+    fn notify_waiters(&self, applied: &mut Applied) {
         self.0.index.send_replace(applied.position.index());
         let register = applied.state.head.register;
         self.0.register.send_if_modified(|known| std::mem::replace(known, register) != register);
-        applied.settle();
+        applied.resolve_commits();
     }
 
-    fn image(&self) -> Image {
+    fn image(&self) -> StateImage {
         let applied = self.0.applied.read();
-        Image { position: applied.position.clone(), state: applied.state.clone() }
+        StateImage { position: applied.position.clone(), state: applied.state.clone() }
     }
 }
 
@@ -236,24 +237,24 @@ impl Position {
 
 impl Applied {
     /// Notifies the waiter of each commit whose outcome is now known.
-    fn settle(&mut self) {
-        let fates = self.open.keys().filter_map(|id| Some((*id, self.state.head.fate(id)?)));
-        for (id, fate) in fates.collect::<Vec<_>>() {
-            if let Some(tell) = self.open.remove(&id) {
+    fn resolve_commits(&mut self) {
+        let outcomes = self.open.keys().filter_map(|id| Some((*id, self.state.head.outcome(id)?)));
+        for (id, outcome) in outcomes.collect::<Vec<_>>() {
+            if let Some(sender) = self.open.remove(&id) {
                 // The waiter may have been cancelled.
-                let _ = tell.send(fate);
+                let _ = sender.send(outcome);
             }
         }
     }
 }
 
 /// A point-in-time copy of the state that shares its values with the replica.
-pub(super) struct Image {
+pub(super) struct StateImage {
     position: Position,
     state: State,
 }
 
-impl Image {
+impl StateImage {
     fn snapshot(&self) -> Result<Snapshot<Types>> {
         let Position { last, membership } = self.position.clone();
         let snapshot_id = last.map(|last| last.to_string()).unwrap_or_default();
@@ -267,7 +268,7 @@ fn state_machine(verb: ErrorVerb) -> impl Fn(Error) -> StorageError {
 }
 
 impl RaftStateMachine<Types> for Replica {
-    type SnapshotBuilder = Image;
+    type SnapshotBuilder = StateImage;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), StorageError> {
         let position = self.0.applied.read().position.clone();
@@ -279,12 +280,12 @@ impl RaftStateMachine<Types> for Replica {
         I: IntoIterator<Item = Entry<Types>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let (changes, count) = self.take(entries.into_iter());
+        let (changes, count) = self.apply_in_memory(entries.into_iter());
         self.store(changes, false).await.map_err(state_machine(ErrorVerb::Write))?;
         Ok(vec![(); count])
     }
 
-    async fn get_snapshot_builder(&mut self) -> Image {
+    async fn get_snapshot_builder(&mut self) -> StateImage {
         // This runs between two calls of `apply`, so the whole image is in the store's journal before any log purge
         // that follows.
         self.image()
@@ -305,7 +306,7 @@ impl RaftStateMachine<Types> for Replica {
             // The write must be durable, because the leader treats these entries as stored here once this returns.
             self.store(self.replace(position, state), true).await
         };
-        let installed = installed.await.inspect_err(|_| self.0.stored.failed());
+        let installed = installed.await.inspect_err(|_| self.0.stored.mark_failed());
         installed.map_err(failed(ErrorSubject::Snapshot(Some(meta.signature())), ErrorVerb::Write))
     }
 
@@ -319,7 +320,7 @@ impl RaftStateMachine<Types> for Replica {
     }
 }
 
-impl RaftSnapshotBuilder<Types> for Image {
+impl RaftSnapshotBuilder<Types> for StateImage {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError> {
         self.snapshot().map_err(state_machine(ErrorVerb::Read))
     }

@@ -10,7 +10,7 @@
 //! Invariant: a commit takes effect at most once, and never after its epoch has ended or its run has been fenced. Once
 //! the register shows a later epoch, the outcome of every commit of an earlier one is therefore final.
 
-use super::entry::{Command, Commit, CommitId, Founding};
+use super::entry::{Command, Commit, CommitId, InitialState};
 use super::record::Value;
 use atoll_model::ClusterId;
 use atoll_protocol::election::holder::Register;
@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Number of epochs whose commit records are retained. A coordinator that was partitioned for more epochs cannot
 /// determine the outcome of its last commits.
-const EPOCHS: usize = 32;
+const RETAINED_EPOCHS: usize = 32;
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct State {
@@ -37,35 +37,35 @@ pub(super) struct Head {
 }
 
 /// The applied commits of one epoch, by run. There is one run for each node start in the epoch.
-type Epoch = BTreeMap<u64, Taken>;
+type Epoch = BTreeMap<u64, AppliedCommits>;
 
 /// The applied commits of one run.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-struct Taken {
+struct AppliedCommits {
     /// True if no further commit of the run may be applied.
     fenced: bool,
     /// Commits with a lower number are no longer recorded, and are rejected.
-    settled: u64,
+    completed_below: u64,
     numbers: BTreeSet<u64>,
 }
 
 /// The outcome of a commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Fate {
+pub(super) enum CommitOutcome {
     /// The commit was applied.
     Applied,
     /// The commit will never be applied, because a later epoch has started or its run was fenced.
-    Refused,
+    Rejected,
     /// The commit's epoch is too old for its outcome to be known.
-    Forgotten,
+    Unknown,
 }
 
 impl State {
     /// Applies a command, and calls `touched` for each key that it sets or removes.
     pub(super) fn apply(&mut self, command: &Command, mut touched: impl FnMut(&[u8])) {
         match command {
-            Command::Found(founding) => {
-                let Founding { cluster, values } = &**founding;
+            Command::CreateCluster(founding) => {
+                let InitialState { cluster, values } = &**founding;
                 if self.head.cluster.is_some() {
                     return;
                 }
@@ -75,7 +75,7 @@ impl State {
                     touched(key);
                 }
             }
-            Command::Commit(commit) if self.head.takes(commit) => {
+            Command::Commit(commit) if self.head.admit_commit(commit) => {
                 for (key, value) in &commit.changes {
                     match value {
                         Some(value) => self.values.insert(key.clone(), value.clone()),
@@ -93,9 +93,9 @@ impl State {
                 }
             }
             Command::Propose(proposal) => {
-                if Register::change(&mut self.head.register, proposal) {
+                if Register::compare_and_set(&mut self.head.register, proposal) {
                     self.head.epochs.entry(proposal.value.epoch).or_default();
-                    while self.head.epochs.len() > EPOCHS {
+                    while self.head.epochs.len() > RETAINED_EPOCHS {
                         self.head.epochs.pop_first();
                     }
                 }
@@ -111,36 +111,36 @@ impl Head {
     }
 
     /// Returns true if the commit may be applied now, and if so records it.
-    fn takes(&mut self, commit: &Commit) -> bool {
+    fn admit_commit(&mut self, commit: &Commit) -> bool {
         let id = commit.id;
         if id.epoch != self.epoch() {
             return false;
         }
         let Some(runs) = self.epochs.get_mut(&id.epoch) else { return false };
-        let taken = runs.entry(id.run).or_default();
-        if taken.fenced || id.number < taken.settled || !taken.numbers.insert(id.number) {
+        let applied = runs.entry(id.run).or_default();
+        if applied.fenced || id.number < applied.completed_below || !applied.numbers.insert(id.number) {
             return false;
         }
-        if commit.settled > taken.settled {
-            taken.settled = commit.settled;
-            taken.numbers = taken.numbers.split_off(&commit.settled);
+        if commit.completed_below > applied.completed_below {
+            applied.completed_below = commit.completed_below;
+            applied.numbers = applied.numbers.split_off(&commit.completed_below);
         }
         true
     }
 
     /// Returns the outcome of a commit that its submitter has not marked as completed, or `None` if it may still be
     /// applied.
-    pub(super) fn fate(&self, id: &CommitId) -> Option<Fate> {
-        let over = id.epoch < self.epoch();
+    pub(super) fn outcome(&self, id: &CommitId) -> Option<CommitOutcome> {
+        let has_ended = id.epoch < self.epoch();
         let Some(runs) = self.epochs.get(&id.epoch) else {
             let forgotten = self.epochs.first_key_value().is_some_and(|(oldest, _)| id.epoch < *oldest);
-            return over.then_some(if forgotten { Fate::Forgotten } else { Fate::Refused });
+            return has_ended.then_some(if forgotten { CommitOutcome::Unknown } else { CommitOutcome::Rejected });
         };
-        let taken = runs.get(&id.run);
-        if taken.is_some_and(|taken| taken.numbers.contains(&id.number)) {
-            return Some(Fate::Applied);
+        let applied = runs.get(&id.run);
+        if applied.is_some_and(|applied| applied.numbers.contains(&id.number)) {
+            return Some(CommitOutcome::Applied);
         }
-        (over || taken.is_some_and(|taken| taken.fenced)).then_some(Fate::Refused)
+        (has_ended || applied.is_some_and(|applied| applied.fenced)).then_some(CommitOutcome::Rejected)
     }
 }
 
@@ -152,9 +152,9 @@ mod tests {
     use atoll_protocol::election::holder::Proposal;
     use std::sync::Arc;
 
-    fn commit(epoch: u64, run: u64, number: u64, settled: u64) -> Command {
+    fn commit(epoch: u64, run: u64, number: u64, completed_below: u64) -> Command {
         let changes = vec![(b"last".to_vec(), Some(number.to_le_bytes().to_vec().into()))];
-        Command::Commit(Arc::new(Commit { id: CommitId { epoch, run, number }, settled, changes }))
+        Command::Commit(Arc::new(Commit { id: CommitId { epoch, run, number }, completed_below, changes }))
     }
 
     fn begin(state: &mut State, epoch: u64) {
@@ -171,15 +171,15 @@ mod tests {
         touched > 0
     }
 
-    fn fate(state: &State, epoch: u64, run: u64, number: u64) -> Option<Fate> {
-        state.head.fate(&CommitId { epoch, run, number })
+    fn outcome(state: &State, epoch: u64, run: u64, number: u64) -> Option<CommitOutcome> {
+        state.head.outcome(&CommitId { epoch, run, number })
     }
 
     #[test]
     fn a_commit_takes_effect_once_and_only_in_its_epoch() {
         let mut state = State::default();
         assert!(!apply(&mut state, &commit(1, 7, 1, 1)), "there is no coordinator yet");
-        assert_eq!(fate(&state, 1, 7, 1), None);
+        assert_eq!(outcome(&state, 1, 7, 1), None);
         begin(&mut state, 1);
         assert!(apply(&mut state, &commit(1, 7, 2, 1)));
         assert!(apply(&mut state, &commit(1, 7, 1, 1)), "commits may be applied out of order");
@@ -187,32 +187,38 @@ mod tests {
         assert!(apply(&mut state, &commit(1, 8, 3, 1)), "each run has its own sequence numbers");
         state.apply(&Command::Fence { epoch: 1, run: 8 }, |_| {});
         assert!(!apply(&mut state, &commit(1, 8, 4, 1)), "fenced");
-        assert_eq!((fate(&state, 1, 8, 3), fate(&state, 1, 8, 4)), (Some(Fate::Applied), Some(Fate::Refused)));
-        assert_eq!((fate(&state, 1, 7, 2), fate(&state, 1, 7, 3)), (Some(Fate::Applied), None));
+        assert_eq!(
+            (outcome(&state, 1, 8, 3), outcome(&state, 1, 8, 4)),
+            (Some(CommitOutcome::Applied), Some(CommitOutcome::Rejected))
+        );
+        assert_eq!((outcome(&state, 1, 7, 2), outcome(&state, 1, 7, 3)), (Some(CommitOutcome::Applied), None));
         begin(&mut state, 2);
         assert!(!apply(&mut state, &commit(1, 7, 3, 1)), "late");
-        assert_eq!((fate(&state, 1, 7, 2), fate(&state, 1, 7, 3)), (Some(Fate::Applied), Some(Fate::Refused)));
+        assert_eq!(
+            (outcome(&state, 1, 7, 2), outcome(&state, 1, 7, 3)),
+            (Some(CommitOutcome::Applied), Some(CommitOutcome::Rejected))
+        );
     }
 
     #[test]
-    fn what_is_settled_is_forgotten_and_yet_not_taken_again() {
+    fn completed_commits_are_discarded_but_not_reapplied() {
         let mut state = State::default();
         begin(&mut state, 1);
         (1..=100).for_each(|number| assert!(apply(&mut state, &commit(1, 7, number, number.max(3) - 2))));
         assert_eq!(state.head.epochs[&1][&7].numbers.len(), 3);
         assert!(!apply(&mut state, &commit(1, 7, 50, 48)));
         (2..100).for_each(|epoch| begin(&mut state, epoch));
-        assert_eq!(state.head.epochs.len(), EPOCHS);
-        assert_eq!(fate(&state, 1, 7, 100), Some(Fate::Forgotten));
-        assert_eq!(fate(&state, 98, 7, 1), Some(Fate::Refused));
+        assert_eq!(state.head.epochs.len(), RETAINED_EPOCHS);
+        assert_eq!(outcome(&state, 1, 7, 100), Some(CommitOutcome::Unknown));
+        assert_eq!(outcome(&state, 98, 7, 1), Some(CommitOutcome::Rejected));
     }
 
     #[test]
-    fn a_cluster_is_founded_once() {
+    fn cluster_is_created_only_once() {
         let mut state = State::default();
         let found = |cluster, value: &[u8]| {
             let values = vec![(b"catalog".to_vec(), value.to_vec().into())];
-            Command::Found(Arc::new(Founding { cluster: ClusterId(cluster), values }))
+            Command::CreateCluster(Arc::new(InitialState { cluster: ClusterId(cluster), values }))
         };
         assert!(apply(&mut state, &found(1, b"a")));
         assert!(!apply(&mut state, &found(2, b"b")));

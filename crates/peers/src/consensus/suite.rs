@@ -2,7 +2,7 @@
 
 use super::disk::Disk;
 use super::entry::{StorageError, Types};
-use super::log::{Arrivals, Log, Stored, failed};
+use super::log::{ArrivalTimes, Log, StoredIndex, failed};
 use super::replica::Replica;
 use atoll_model::Result;
 use atoll_storage::{Store, StoreOptions};
@@ -26,14 +26,14 @@ impl StoreBuilder<Types, Log, Replica> for Builder {
                 store.purge(&store.space(space)?, b"", 0).await?;
             }
             let disk = Disk::of(store.clone());
-            Ok(((), Log::open(disk.clone())?, Replica::open(disk, Arrivals::default(), Stored::default())?))
+            Ok(((), Log::open(disk.clone())?, Replica::open(disk, ArrivalTimes::default(), StoredIndex::default())?))
         };
         built.await.map_err(failed(ErrorSubject::Store, ErrorVerb::Read))
     }
 }
 
 #[test]
-fn log_and_state_are_stored_as_raft_needs_it() -> Result<(), Box<dyn std::error::Error>> {
+fn passes_openraft_storage_suite() -> Result<(), Box<dyn std::error::Error>> {
     let dirs = [tempfile::tempdir()?, tempfile::tempdir()?];
     let open = |dir: &tempfile::TempDir| Store::open(dir.path(), StoreOptions::default()).map(Arc::new);
     let stores = [open(&dirs[0])?, open(&dirs[1])?];

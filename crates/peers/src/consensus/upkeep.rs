@@ -3,8 +3,8 @@
 
 use super::entry::Raft;
 use super::log::Log;
-use super::members::{ALIVE, Member, roles};
-use super::message::{Lags, Reply, Request};
+use super::members::{LIVENESS_TIMEOUT, Member, roles};
+use super::message::{Lags, LeaderReply, LeaderRequest};
 use super::peer::{Peer, stopped};
 use openraft::error::Fatal;
 use openraft::metrics::{RaftServerMetrics, WaitError};
@@ -15,29 +15,29 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Log size in bytes that triggers a snapshot, regardless of the number of entries.
-const MOST: usize = 64 << 20;
+const MAX_LOG_BYTES: usize = 64 << 20;
 
 /// Interval between maintenance rounds.
-const PERIOD: Duration = Duration::from_secs(2);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Maximum time to wait for a snapshot in one round.
-const BUILT: Duration = Duration::from_secs(30);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of nodes that are asked in turn for the member list in one round.
-const ASKED: usize = 3;
+const MAX_NODES_ASKED: usize = 3;
 
 /// Returns a watch of the members and their roles.
 pub(super) fn follow_members(raft: &Raft) -> watch::Receiver<Vec<Member>> {
     let mut metrics = raft.server_metrics();
     let now = |metrics: &RaftServerMetrics<u64, BasicNode>| roles(&metrics.membership_config, metrics.current_leader);
-    let (tell, changes) = watch::channel(now(&metrics.borrow_and_update()));
+    let (sender, changes) = watch::channel(now(&metrics.borrow_and_update()));
     tokio::spawn(async move {
         while metrics.changed().await.is_ok() {
             let all = now(&metrics.borrow_and_update());
-            tell.send_if_modified(|known| {
-                let is_news = *known != all;
+            sender.send_if_modified(|known| {
+                let has_changed = *known != all;
                 *known = all;
-                is_news
+                has_changed
             });
         }
     });
@@ -48,18 +48,20 @@ pub(super) fn follow_members(raft: &Raft) -> watch::Receiver<Vec<Member>> {
 pub(super) async fn run(peer: Peer, log: Log) {
     let raft = &peer.raft;
     let mut joint = None;
-    let is_over = |metrics: &RaftMetrics<u64, BasicNode>| metrics.running_state.is_err();
-    while let Err(WaitError::Timeout(..)) = raft.wait(Some(PERIOD)).metrics(is_over, "replica has stopped").await {
+    let has_stopped = |metrics: &RaftMetrics<u64, BasicNode>| metrics.running_state.is_err();
+    while let Err(WaitError::Timeout(..)) =
+        raft.wait(Some(MAINTENANCE_INTERVAL)).metrics(has_stopped, "replica has stopped").await
+    {
         let seen = async {
-            if log.bytes() > MOST {
-                shorten(raft).await?;
+            if log.bytes() > MAX_LOG_BYTES {
+                compact_log(raft).await?;
             }
             finish_change(raft, &mut joint).await
         };
         if seen.await.is_err() {
             break;
         }
-        follow_leader(&peer).await;
+        refresh_from_leader(&peer).await;
     }
     if let Err(fatal) = &raft.metrics().borrow().running_state
         && !matches!(fatal, Fatal::Stopped)
@@ -70,13 +72,13 @@ pub(super) async fn run(peer: Peer, log: Log) {
 }
 
 /// Fetches the member list and the replication lag from the leader.
-async fn follow_leader(peer: &Peer) {
-    let told = if peer.leads() { None } else { ask_for_members(peer).await };
-    if peer.leads() || told.is_some() {
-        peer.is_removed.send_replace(told.as_ref().is_some_and(|lags| !lags.contains_key(&peer.me)));
+async fn refresh_from_leader(peer: &Peer) {
+    let reported = if peer.is_leader() { None } else { ask_for_members(peer).await };
+    if peer.is_leader() || reported.is_some() {
+        peer.is_removed.send_replace(reported.as_ref().is_some_and(|lags| !lags.contains_key(&peer.me)));
     }
     // Without a response, discard the previous values, which may be outdated.
-    *peer.lags.lock() = told.unwrap_or_default();
+    *peer.lags.lock() = reported.unwrap_or_default();
 }
 
 /// Requests the member list from the leader, if that is another node. A removed node gets no leader updates, so other
@@ -85,11 +87,11 @@ async fn ask_for_members(peer: &Peer) -> Option<Lags> {
     let mut next: Vec<String> = peer.members().into_iter().map(|member| member.address).collect();
     next.shuffle(&mut rand::rng());
     next.extend(peer.leader());
-    for _ in 0..ASKED {
+    for _ in 0..MAX_NODES_ASKED {
         next.retain(|address| **address != *peer.address);
-        match peer.ask_at(&next.pop()?, &Request::Lags, Instant::now() + ALIVE).await {
-            Ok(Reply::Lags(lags)) => return Some(lags),
-            Ok(Reply::Elsewhere(leader)) => next.extend(leader),
+        match peer.call_at(&next.pop()?, &LeaderRequest::Lags, Instant::now() + LIVENESS_TIMEOUT).await {
+            Ok(LeaderReply::Lags(lags)) => return Some(lags),
+            Ok(LeaderReply::NotLeader(leader)) => next.extend(leader),
             _ => {}
         }
     }
@@ -97,11 +99,14 @@ async fn ask_for_members(peer: &Peer) -> Option<Lags> {
 }
 
 /// Replaces all applied entries with a snapshot.
-async fn shorten(raft: &Raft) -> Result<(), Fatal<u64>> {
+async fn compact_log(raft: &Raft) -> Result<(), Fatal<u64>> {
     let Some(applied) = raft.metrics().borrow().last_applied else { return Ok(()) };
     raft.trigger().snapshot().await?;
     // If the snapshot takes longer, the remaining entries are purged in a later round.
-    let _ = raft.wait(Some(BUILT)).metrics(|metrics| metrics.snapshot >= Some(applied), "snapshot is built").await;
+    let _ = raft
+        .wait(Some(SNAPSHOT_TIMEOUT))
+        .metrics(|metrics| metrics.snapshot >= Some(applied), "snapshot is built")
+        .await;
     raft.trigger().purge_log(applied.index).await
 }
 
@@ -110,11 +115,11 @@ async fn shorten(raft: &Raft) -> Result<(), Fatal<u64>> {
 async fn finish_change(raft: &Raft, seen: &mut Option<u64>) -> Result<(), Fatal<u64>> {
     let metrics = raft.metrics().borrow().clone();
     metrics.running_state?;
-    let (membership, leads) = (&metrics.membership_config, metrics.state == ServerState::Leader);
+    let (membership, is_leader) = (&metrics.membership_config, metrics.state == ServerState::Leader);
     let half_done = membership
         .log_id()
         .map(|at| at.index)
-        .filter(|_| leads && membership.membership().get_joint_config().len() > 1);
+        .filter(|_| is_leader && membership.membership().get_joint_config().len() > 1);
     // Act only if the change was already pending in the previous round. A recent one is probably still in progress.
     if half_done.is_some()
         && *seen == half_done

@@ -4,36 +4,36 @@
 //! [`MAX_IN_FLIGHT`] entries are in flight, and at most [`QUEUE_CAPACITY`] commands are queued.
 
 use super::entry::{Batch, Command};
-use super::message::Request;
-use super::peer::{PATIENCE, Peer};
+use super::message::LeaderRequest;
+use super::peer::{LEADER_REQUEST_TIMEOUT, Peer};
 use atoll_model::{Error, ErrorKind, Result};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
 
 /// Maximum number of entries in flight. More than one lets the next entry be sent while the previous one is being
 /// synced.
-const AT_ONCE: usize = 4;
+const MAX_IN_FLIGHT: usize = 4;
 
 /// Maximum size of an entry in bytes. A single larger command gets its own entry.
-const ENTRY: usize = 1 << 20;
+const MAX_ENTRY_BYTES: usize = 1 << 20;
 
 /// Maximum number of queued commands. Further submitters wait for space.
-const WAITING: usize = 1024;
+const QUEUE_CAPACITY: usize = 1024;
 
 /// The queue of commands for the log.
 #[derive(Clone)]
-pub(super) struct Writes(mpsc::Sender<Handed>);
+pub(super) struct WriteQueue(mpsc::Sender<QueuedCommand>);
 
-struct Handed {
+struct QueuedCommand {
     command: Command,
     done: oneshot::Sender<Result<()>>,
 }
 
-impl Writes {
-    pub(super) fn begin(peer: Peer) -> Writes {
-        let (queue, waiting) = mpsc::channel(WAITING);
+impl WriteQueue {
+    pub(super) fn begin(peer: Peer) -> WriteQueue {
+        let (queue, waiting) = mpsc::channel(QUEUE_CAPACITY);
         tokio::spawn(run(peer, waiting));
-        Writes(queue)
+        WriteQueue(queue)
     }
 
     /// Appends a command to the log and waits until it is committed.
@@ -42,54 +42,61 @@ impl Writes {
     /// After an error, the command may or may not have been committed. Returns `AdminShutdown` or `Io` if this replica
     /// has stopped.
     pub(super) async fn write(&self, command: Command) -> Result<()> {
-        let (done, answer) = oneshot::channel();
-        let gone = || Error::new(ErrorKind::AdminShutdown, "this node's replica of the cluster's state is closed");
-        self.0.send(Handed { command, done }).await.map_err(|_| gone())?;
-        answer.await.unwrap_or_else(|_| Err(gone()))
+        let (done, result) = oneshot::channel();
+        let closed = || Error::new(ErrorKind::AdminShutdown, "this node's replica of the cluster's state is closed");
+        self.0.send(QueuedCommand { command, done }).await.map_err(|_| closed())?;
+        result.await.unwrap_or_else(|_| Err(closed()))
     }
 }
 
-async fn run(peer: Peer, mut waiting: mpsc::Receiver<Handed>) {
-    let mut under_way = FuturesUnordered::new();
+async fn run(peer: Peer, mut waiting: mpsc::Receiver<QueuedCommand>) {
+    let mut in_flight = FuturesUnordered::new();
     let mut next = None;
     loop {
         tokio::select! {
-            Some(()) = under_way.next(), if !under_way.is_empty() => {}
-            first = take(&mut next, &mut waiting), if under_way.len() < AT_ONCE => {
+            Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
+            first = next_command(&mut next, &mut waiting), if in_flight.len() < MAX_IN_FLIGHT => {
                 let Some(first) = first else { break };
-                under_way.push(pass_on(&peer, together(first, &mut next, &mut waiting)));
+                in_flight.push(submit_batch(&peer, collect_batch(first, &mut next, &mut waiting)));
             }
         }
     }
-    while under_way.next().await.is_some() {}
+    while in_flight.next().await.is_some() {}
 }
 
-async fn take(next: &mut Option<Handed>, waiting: &mut mpsc::Receiver<Handed>) -> Option<Handed> {
+async fn next_command(
+    next: &mut Option<QueuedCommand>,
+    waiting: &mut mpsc::Receiver<QueuedCommand>,
+) -> Option<QueuedCommand> {
     match next.take() {
-        Some(handed) => Some(handed),
+        Some(queued) => Some(queued),
         None => waiting.recv().await,
     }
 }
 
 /// Collects queued commands until the entry is full. A command that does not fit is left in `next`.
-fn together(first: Handed, next: &mut Option<Handed>, waiting: &mut mpsc::Receiver<Handed>) -> Vec<Handed> {
+fn collect_batch(
+    first: QueuedCommand,
+    next: &mut Option<QueuedCommand>,
+    waiting: &mut mpsc::Receiver<QueuedCommand>,
+) -> Vec<QueuedCommand> {
     let mut bytes = first.command.size();
     let mut all = vec![first];
-    while let Ok(handed) = waiting.try_recv() {
-        bytes += handed.command.size();
-        if bytes > ENTRY {
-            *next = Some(handed);
+    while let Ok(queued) = waiting.try_recv() {
+        bytes += queued.command.size();
+        if bytes > MAX_ENTRY_BYTES {
+            *next = Some(queued);
             break;
         }
-        all.push(handed);
+        all.push(queued);
     }
     all
 }
 
-async fn pass_on(peer: &Peer, all: Vec<Handed>) {
-    let (commands, answers): (Vec<_>, Vec<_>) = all.into_iter().map(|handed| (handed.command, handed.done)).unzip();
-    let outcome = peer.ask_leader(&Request::Write(Batch(commands)), PATIENCE).await.map(|_| ());
-    for done in answers {
+async fn submit_batch(peer: &Peer, all: Vec<QueuedCommand>) {
+    let (commands, senders): (Vec<_>, Vec<_>) = all.into_iter().map(|queued| (queued.command, queued.done)).unzip();
+    let outcome = peer.call_leader(&LeaderRequest::Write(Batch(commands)), LEADER_REQUEST_TIMEOUT).await.map(|_| ());
+    for done in senders {
         // The submitter may have been cancelled.
         let _ = done.send(outcome.clone());
     }

@@ -7,7 +7,7 @@
 //! Under write load, the logs are never all equal. A node that is behind therefore gets time to reach the latest
 //! position of the first poll. Later writes do not make a node "out of date".
 //!
-//! Invariant: a nomination takes at most three times [`Options::inquiry`], even if nodes do not respond.
+//! Invariant: a nomination takes at most three times [`Options::poll_timeout`], even if nodes do not respond.
 
 use super::Options;
 use crate::consensus::Registry;
@@ -25,17 +25,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Interval at which a node checks whether its log has reached a position.
-const LOOK: Duration = Duration::from_millis(5);
+const POSITION_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Maximum time that one request waits for this node's log.
-const PATIENCE: Duration = Duration::from_secs(1);
+const MAX_POSITION_WAIT: Duration = Duration::from_secs(1);
 
 /// A request between candidates.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Question {
+pub(super) enum ElectionRequest {
     /// Polls a node's liveness and log position. The node responds with a [`CandidateStatus`] once its log has reached
     /// `at_least`, or after `within`.
-    Stand { at_least: Position, within: Duration },
+    Poll { at_least: Position, within: Duration },
     /// Asks the coordinator to make a nomination, and to hand over if another node is nominated. The response is the
     /// [`Nomination`].
     Elect(Policy),
@@ -43,18 +43,18 @@ pub(super) enum Question {
 
 /// The incarnation and log position of a live node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Standing {
+pub(super) struct CandidateStatus {
     pub(super) run: Incarnation,
     position: Position,
 }
 
 /// A nomination, with the incarnation of each live node.
-pub(super) struct Nominated {
+pub(super) struct NominationResult {
     pub(super) nomination: Nomination,
     runs: BTreeMap<NodeId, Incarnation>,
 }
 
-impl Nominated {
+impl NominationResult {
     /// Returns the incarnation of the nominee.
     pub(super) fn nominee(&self) -> Option<Incarnation> {
         self.runs.get(&self.nomination.nominee()?).copied()
@@ -74,25 +74,25 @@ impl Electorate {
     pub(super) async fn nominate(
         &self,
         policy: Policy,
-        sitting: Option<NodeId>,
-        without: &BTreeSet<NodeId>,
-    ) -> Nominated {
+        incumbent: Option<NodeId>,
+        excluded: &BTreeSet<NodeId>,
+    ) -> NominationResult {
         let voters = self.registry.voters();
-        let standings = self.standings(&voters).await;
+        let statuses = self.live_statuses(&voters).await;
         let views = self.members.views().into_iter().filter(|view| voters.contains(&view.node));
-        let candidates: Vec<Candidate> = views.map(|view| candidate(view, &standings)).collect();
-        let nomination = Nomination::of(&nomination::Question {
+        let candidates: Vec<Candidate> = views.map(|view| candidate(view, &statuses)).collect();
+        let nomination = Nomination::of(&nomination::NominationRequest {
             policy,
             candidates: &candidates,
-            sitting,
-            without,
+            incumbent,
+            excluded,
             quorum: voters.len() / 2 + 1,
             random: rand::random(),
             timeouts: self.options.timeouts,
             margin: self.options.margin,
         });
         tracing::debug!(%nomination);
-        Nominated { nomination, runs: standings.into_iter().map(|(node, standing)| (node, standing.run)).collect() }
+        NominationResult { nomination, runs: statuses.into_iter().map(|(node, status)| (node, status.run)).collect() }
     }
 
     /// Waits until the successor's log has everything that this node's log has.
@@ -103,13 +103,13 @@ impl Electorate {
         let until = Instant::now() + self.options.handover;
         let wanted = self.registry.position();
         while Instant::now() < until {
-            match self.ask(successor.node, wanted, PATIENCE).await {
-                Ok(standing) if standing.run != successor => break,
-                Ok(standing) if standing.position >= wanted => return Ok(()),
+            match self.poll_node(successor.node, wanted, MAX_POSITION_WAIT).await {
+                Ok(status) if status.run != successor => break,
+                Ok(status) if status.position >= wanted => return Ok(()),
                 Ok(_) => {}
                 Err(error) => {
                     tracing::debug!(node = %successor.node, %error, "successor is not responding");
-                    tokio::time::sleep(self.options.inquiry).await;
+                    tokio::time::sleep(self.options.poll_timeout).await;
                 }
             }
         }
@@ -120,64 +120,68 @@ impl Electorate {
     ///
     /// # Errors
     /// Returns `AdminShutdown` if this node is no longer a member.
-    pub(super) async fn stand(&self, at_least: Position, within: Duration) -> Result<Standing> {
-        let until = Instant::now() + within.min(PATIENCE);
+    pub(super) async fn local_status(&self, at_least: Position, within: Duration) -> Result<CandidateStatus> {
+        let until = Instant::now() + within.min(MAX_POSITION_WAIT);
         loop {
-            if self.members.is_over() {
+            if self.members.is_terminated() {
                 return Err(Error::new(ErrorKind::AdminShutdown, "this node has left the cluster"));
             }
-            let standing = Standing { run: self.members.me(), position: self.registry.position() };
-            if standing.position >= at_least || until <= Instant::now() {
-                return Ok(standing);
+            let status = CandidateStatus { run: self.members.me(), position: self.registry.position() };
+            if status.position >= at_least || until <= Instant::now() {
+                return Ok(status);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POSITION_CHECK_INTERVAL).await;
         }
     }
 
     /// Returns the status of the live nodes. Positions are capped at the latest one from the first poll.
-    async fn standings(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, Standing> {
-        let mut standings = self.inquire(nodes.iter().copied(), Position::default()).await;
-        let latest = standings.values().map(|standing| standing.position).max().unwrap_or_default();
-        let behind = standings.iter().filter(|(_, standing)| standing.position < latest);
+    async fn live_statuses(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, CandidateStatus> {
+        let mut statuses = self.poll_nodes(nodes.iter().copied(), Position::default()).await;
+        let latest = statuses.values().map(|status| status.position).max().unwrap_or_default();
+        let behind = statuses.iter().filter(|(_, status)| status.position < latest);
         let behind: Vec<NodeId> = behind.map(|(node, _)| *node).collect();
-        let mut caught_up = self.inquire(behind, latest).await;
-        caught_up.values_mut().for_each(|standing| standing.position = standing.position.min(latest));
-        standings.extend(caught_up);
-        standings
+        let mut caught_up = self.poll_nodes(behind, latest).await;
+        caught_up.values_mut().for_each(|status| status.position = status.position.min(latest));
+        statuses.extend(caught_up);
+        statuses
     }
 
-    async fn inquire(&self, nodes: impl IntoIterator<Item = NodeId>, at_least: Position) -> BTreeMap<NodeId, Standing> {
-        let ask = async |node| (node, self.ask(node, at_least, self.options.inquiry).await);
-        let answers = join_all(nodes.into_iter().map(ask)).await;
-        let standing = |(node, answer): (NodeId, Result<Standing>)| match answer {
-            Ok(standing) => Some((node, standing)),
+    async fn poll_nodes(
+        &self,
+        nodes: impl IntoIterator<Item = NodeId>,
+        at_least: Position,
+    ) -> BTreeMap<NodeId, CandidateStatus> {
+        let ask = async |node| (node, self.poll_node(node, at_least, self.options.poll_timeout).await);
+        let responses = join_all(nodes.into_iter().map(ask)).await;
+        let status = |(node, response): (NodeId, Result<CandidateStatus>)| match response {
+            Ok(status) => Some((node, status)),
             Err(error) => {
                 tracing::debug!(%node, %error, "excluding node from the nomination");
                 None
             }
         };
-        answers.into_iter().filter_map(standing).collect()
+        responses.into_iter().filter_map(status).collect()
     }
 
     /// Polls one node, which may be this node. With the default position, it responds immediately.
-    async fn ask(&self, node: NodeId, at_least: Position, within: Duration) -> Result<Standing> {
+    async fn poll_node(&self, node: NodeId, at_least: Position, within: Duration) -> Result<CandidateStatus> {
         if node == self.members.me().node {
-            return self.stand(at_least, within).await;
+            return self.local_status(at_least, within).await;
         }
-        let question = wire::encode(&Question::Stand { at_least, within })?;
-        let way = if at_least == Position::default() { within } else { within + self.options.inquiry };
-        wire::decode(&self.members.ask(node, &question, way).await?)
+        let request = wire::encode(&ElectionRequest::Poll { at_least, within })?;
+        let timeout = if at_least == Position::default() { within } else { within + self.options.poll_timeout };
+        wire::decode(&self.members.call_election(node, &request, timeout).await?)
     }
 }
 
 /// Builds a candidate from the failure detector's view of a node and its response to the poll.
-fn candidate(view: View, standings: &BTreeMap<NodeId, Standing>) -> Candidate {
-    let standing = standings.get(&view.node);
-    let state = match (standing, view.state) {
+fn candidate(view: View, statuses: &BTreeMap<NodeId, CandidateStatus>) -> Candidate {
+    let status = statuses.get(&view.node);
+    let state = match (status, view.state) {
         (Some(_), _) => State::Alive,
         (None, State::Alive) => State::Suspect,
         (None, state) => state,
     };
-    let position = standing.map(|standing| standing.position).unwrap_or_default();
+    let position = status.map(|status| status.position).unwrap_or_default();
     Candidate { state, ..Candidate::of(view, position) }
 }

@@ -22,12 +22,12 @@ use crate::membership::Members;
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
-use atoll_ports::transport::Answerer;
+use atoll_ports::transport::RpcHandler;
 use atoll_protocol::election::holder::{self, Effect, Holder, Input, Proposal, Register, Skew};
 use atoll_protocol::election::nomination::Outcome;
 use atoll_protocol::{Incarnation, Time};
 use bytes::Bytes;
-use electorate::{Electorate, Question};
+use electorate::{ElectionRequest, Electorate};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -46,11 +46,11 @@ pub struct Options {
     /// The nomination policy.
     pub policy: Policy,
     /// Timeout for a node's response to a liveness poll.
-    pub inquiry: Duration,
+    pub poll_timeout: Duration,
     /// For the `raft` policy: the range of the random delay before a node proposes itself.
     pub timeouts: (Duration, Duration),
     /// The interval at which the coordinator checks whether the policy prefers another node.
-    pub review: Duration,
+    pub review_interval: Duration,
     /// For the `seer` policy: the percentage by which another node must be better than the coordinator to replace it.
     pub margin: u32,
     /// Maximum time for a successor to catch up.
@@ -66,9 +66,9 @@ impl Default for Options {
             lease: Duration::from_millis(1200),
             skew,
             policy: Policy::default(),
-            inquiry: Duration::from_millis(150),
+            poll_timeout: Duration::from_millis(150),
             timeouts: (Duration::ZERO, Duration::from_millis(100)),
-            review: Duration::from_secs(10),
+            review_interval: Duration::from_secs(10),
             margin: 25,
             handover,
         }
@@ -93,7 +93,7 @@ pub enum Role {
         epoch: u64,
     },
     /// Another node is the coordinator.
-    Follows {
+    Follower {
         /// The coordinator.
         node: NodeId,
         /// The coordinator's epoch.
@@ -107,7 +107,7 @@ impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Role::Coordinator { epoch } => write!(f, "is the coordinator in epoch {epoch}"),
-            Role::Follows { node, epoch } => write!(f, "follows coordinator {node} in epoch {epoch}"),
+            Role::Follower { node, epoch } => write!(f, "follows coordinator {node} in epoch {epoch}"),
             Role::Vacant => f.write_str("has no coordinator"),
         }
     }
@@ -115,10 +115,10 @@ impl fmt::Display for Role {
 
 impl Role {
     fn of(machine: &Holder, me: Incarnation, now: Time) -> Role {
-        match (machine.holds(now), machine.register()) {
+        match (machine.held_epoch(now), machine.register()) {
             (Some(epoch), _) => Role::Coordinator { epoch },
             (None, Some(Register { epoch, holder, .. })) if *holder != me && now < machine.vacant_at() => {
-                Role::Follows { node: holder.node, epoch: *epoch }
+                Role::Follower { node: holder.node, epoch: *epoch }
             }
             (None, _) => Role::Vacant,
         }
@@ -151,9 +151,9 @@ impl Coordination {
             machine: Mutex::new(machine),
             role: watch::Sender::new(role),
         });
-        coordination.electorate.members.has_elections_answered_by(coordination.this.clone());
-        Alarm::set(&coordination);
-        tokio::spawn(follow(coordination.this.clone(), coordination.electorate.registry.clone(), register));
+        coordination.electorate.members.set_election_handler(coordination.this.clone());
+        Alarm::spawn(&coordination);
+        tokio::spawn(watch_register(coordination.this.clone(), coordination.electorate.registry.clone(), register));
         // The `raft` policy never replaces a running coordinator.
         if options.policy != Policy::Raft {
             tokio::spawn(review(coordination.this.clone(), options));
@@ -168,14 +168,14 @@ impl Coordination {
     }
 
     /// Returns the epoch if this node is currently the coordinator. Call this before each action as the coordinator.
-    pub fn holds(&self) -> Option<u64> {
-        self.machine.lock().holds(self.alarm.now())
+    pub fn held_epoch(&self) -> Option<u64> {
+        self.machine.lock().held_epoch(self.alarm.now())
     }
 
     /// Returns the remaining time of this node's lease, or zero if it is not the coordinator.
-    pub fn tenure(&self) -> Duration {
+    pub fn remaining_lease(&self) -> Duration {
         let (machine, now) = (self.machine.lock(), self.alarm.now());
-        let until = machine.holds(now).and_then(|_| machine.lease());
+        let until = machine.held_epoch(now).and_then(|_| machine.lease());
         until.map_or(Duration::ZERO, |until| until.since(now))
     }
 
@@ -187,8 +187,8 @@ impl Coordination {
 
     /// Reports that this node's work as coordinator in `epoch` was interrupted. If it still holds that epoch, it
     /// restarts in a new one, which fences the remaining work of the old one.
-    pub fn has_broken_off(&self, epoch: u64) {
-        self.step(Input::BrokenOff(epoch));
+    pub fn report_interruption(&self, epoch: u64) {
+        self.step(Input::Interrupted(epoch));
     }
 
     /// Makes a nomination now and returns the scores of all candidates. If the nominee is not the coordinator, a
@@ -200,11 +200,11 @@ impl Coordination {
     pub async fn elect(&self, policy: Policy) -> Result<Nomination> {
         let role = *self.role.borrow();
         match role {
-            Role::Follows { node, .. } => {
-                let question = wire::encode(&Question::Elect(policy))?;
+            Role::Follower { node, .. } => {
+                let question = wire::encode(&ElectionRequest::Elect(policy))?;
                 // A nomination takes at most three poll timeouts. The rest allows for the round trip.
-                let within = self.electorate.options.inquiry * 5;
-                wire::decode(&self.electorate.members.ask(node, &question, within).await?)
+                let within = self.electorate.options.poll_timeout * 5;
+                wire::decode(&self.electorate.members.call_election(node, &question, within).await?)
             }
             Role::Coordinator { .. } | Role::Vacant => Ok(self.elect_here(policy).await),
         }
@@ -215,16 +215,16 @@ impl Coordination {
     pub async fn resign(&self) {
         let mut role = self.role();
         let Electorate { options, members, .. } = &*self.electorate;
-        while let Some(epoch) = self.holds() {
+        while let Some(epoch) = self.held_epoch() {
             let others = self.electorate.nominate(options.policy, None, &BTreeSet::from([self.me.node])).await;
             let Some(successor) = others.nominee() else {
                 return tracing::info!(outcome = %others.nomination.outcome, "no node is available to take over as coordinator");
             };
             self.step(Input::HandOver(successor));
-            let taken = role.wait_for(|role| matches!(role, Role::Follows { epoch: later, .. } if *later > epoch));
+            let takeover = role.wait_for(|role| matches!(role, Role::Follower { epoch: later, .. } if *later > epoch));
             tokio::select! {
-                taken = tokio::time::timeout(options.handover, taken) => {
-                    if taken.is_err() {
+                takeover = tokio::time::timeout(options.handover, takeover) => {
+                    if takeover.is_err() {
                         tracing::warn!(node = %successor.node, "successor did not take over as coordinator in time");
                     }
                     return;
@@ -239,9 +239,9 @@ impl Coordination {
     }
 
     async fn elect_here(&self, policy: Policy) -> Nomination {
-        let sitting = self.holds().map(|_| self.me.node);
-        let nominated = self.electorate.nominate(policy, sitting, &BTreeSet::new()).await;
-        if let Some(successor) = nominated.nominee().filter(|successor| sitting.is_some() && *successor != self.me) {
+        let incumbent = self.held_epoch().map(|_| self.me.node);
+        let nominated = self.electorate.nominate(policy, incumbent, &BTreeSet::new()).await;
+        if let Some(successor) = nominated.nominee().filter(|successor| incumbent.is_some() && *successor != self.me) {
             tracing::info!(node = %successor.node, %policy, "handing over the coordinator role");
             self.step(Input::HandOver(successor));
         }
@@ -261,17 +261,17 @@ impl Coordination {
             effects
         };
         self.alarm.reset();
-        effects.into_iter().for_each(|effect| self.carry_out(effect));
+        effects.into_iter().for_each(|effect| self.execute_effect(effect));
     }
 
-    fn carry_out(&self, effect: Effect) {
+    fn execute_effect(&self, effect: Effect) {
         let (this, electorate) = (self.this.clone(), self.electorate.clone());
         match effect {
             Effect::Propose(proposal) => drop(tokio::spawn(propose(electorate, proposal))),
             // These are already published through the role.
             Effect::Begin { .. } | Effect::Stop { .. } => {}
-            Effect::Nominate { question, without } => {
-                drop(tokio::spawn(nominate(this, electorate, question, without)));
+            Effect::Nominate { request_id, excluded } => {
+                drop(tokio::spawn(nominate(this, electorate, request_id, excluded)));
             }
             Effect::CatchUp(successor) => drop(tokio::spawn(catch_up(this, electorate, successor))),
             Effect::HandOverFailed(successor) => {
@@ -292,17 +292,17 @@ async fn propose(electorate: Arc<Electorate>, proposal: Proposal) {
 
 /// Makes a nomination for a vacancy. While fewer nodes than a quorum are alive, it retries until the state machine's
 /// next request is due.
-async fn nominate(this: Weak<Coordination>, electorate: Arc<Electorate>, question: u64, without: BTreeSet<NodeId>) {
-    let Options { lease, inquiry, policy, .. } = electorate.options;
-    let asks_anew = Instant::now() + lease;
+async fn nominate(this: Weak<Coordination>, electorate: Arc<Electorate>, question: u64, excluded: BTreeSet<NodeId>) {
+    let Options { lease, poll_timeout, policy, .. } = electorate.options;
+    let next_request_at = Instant::now() + lease;
     loop {
-        let nomination = electorate.nominate(policy, None, &without).await.nomination;
+        let nomination = electorate.nominate(policy, None, &excluded).await.nomination;
         let Some(this) = this.upgrade() else { return };
-        if !matches!(nomination.outcome, Outcome::TooFew { .. }) || asks_anew <= Instant::now() {
+        if !matches!(nomination.outcome, Outcome::TooFew { .. }) || next_request_at <= Instant::now() {
             return this.step(Input::nominated(question, &nomination, this.me.node));
         }
         drop(this);
-        tokio::time::sleep(inquiry).await;
+        tokio::time::sleep(poll_timeout).await;
     }
 }
 
@@ -316,7 +316,11 @@ async fn catch_up(this: Weak<Coordination>, electorate: Arc<Electorate>, success
 }
 
 /// Passes register changes to the state machine.
-async fn follow(this: Weak<Coordination>, registry: Arc<dyn Registry>, mut changes: watch::Receiver<Option<Register>>) {
+async fn watch_register(
+    this: Weak<Coordination>,
+    registry: Arc<dyn Registry>,
+    mut changes: watch::Receiver<Option<Register>>,
+) {
     while changes.changed().await.is_ok() {
         let register = *changes.borrow_and_update();
         let Some(this) = this.upgrade() else { return };
@@ -329,9 +333,9 @@ async fn follow(this: Weak<Coordination>, registry: Arc<dyn Registry>, mut chang
 /// Periodically makes the coordinator hand over if the policy prefers another node.
 async fn review(this: Weak<Coordination>, options: Options) {
     loop {
-        tokio::time::sleep(options.review).await;
+        tokio::time::sleep(options.review_interval).await;
         let Some(this) = this.upgrade() else { return };
-        if this.holds().is_some() {
+        if this.held_epoch().is_some() {
             this.elect_here(options.policy).await;
         }
     }
@@ -353,14 +357,16 @@ impl Driver for Coordination {
 
 /// Handles election requests from peers, which arrive through [`Members`].
 #[dyn_async]
-impl Answerer for Coordination {
-    async fn answer(&self, _from: NodeId, question: Bytes) -> Result<Bytes> {
+impl RpcHandler for Coordination {
+    async fn handle_call(&self, _from: NodeId, question: Bytes) -> Result<Bytes> {
         match wire::decode(&question)? {
-            Question::Stand { at_least, within } => wire::encode(&self.electorate.stand(at_least, within).await?),
-            Question::Elect(_) if self.holds().is_none() => {
+            ElectionRequest::Poll { at_least, within } => {
+                wire::encode(&self.electorate.local_status(at_least, within).await?)
+            }
+            ElectionRequest::Elect(_) if self.held_epoch().is_none() => {
                 Err(Error::new(ErrorKind::CoordinatorChanged, "this node is no longer the coordinator"))
             }
-            Question::Elect(policy) => wire::encode(&self.elect_here(policy).await),
+            ElectionRequest::Elect(policy) => wire::encode(&self.elect_here(policy).await),
         }
     }
 }

@@ -23,11 +23,17 @@ other lacks."
         )
 }
 
-pub(super) fn second_cluster(me: NodeId, ours: ClusterId, theirs: ClusterId, caller: NodeId, address: &str) -> Error {
+pub(super) fn second_cluster(
+    me: NodeId,
+    local_cluster: ClusterId,
+    remote_cluster: ClusterId,
+    caller: NodeId,
+    address: &str,
+) -> Error {
     let message = format!("this node has stopped serving because another cluster has a node {me} at its address");
     Error::new(ErrorKind::CannotConnectNow, message)
         .detail(format!(
-            "This node created cluster {ours}, but node {caller} of cluster {theirs} considers it a member."
+            "This node created cluster {local_cluster}, but node {caller} of cluster {remote_cluster} considers it a member."
         ))
         .hint(format!(
             "To rejoin that cluster, start this node with an empty data directory and --join {address}. To keep the \

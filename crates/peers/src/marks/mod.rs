@@ -11,12 +11,12 @@ pub use atoll_protocol::marks::{Phase, Verdict};
 pub use state::{FormerCluster, Roster};
 
 use crate::consensus::{Consensus, Member, StoredState};
-use crate::membership::Run;
+use crate::membership::IncarnationRecord;
 use crate::records::Records;
 use crate::{timestamps, wire};
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
-use atoll_ports::transport::{Answerer, Failure, Service, Transport};
+use atoll_ports::transport::{RpcError, RpcHandler, Service, Transport};
 use atoll_storage::Store;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -161,7 +161,7 @@ impl Marks {
     }
 
     /// Returns the cluster that this node has started to rejoin.
-    pub fn rejoins(&self) -> Option<FormerCluster> {
+    pub fn rejoining_cluster(&self) -> Option<FormerCluster> {
         self.state.lock().record.rejoins.clone()
     }
 
@@ -204,7 +204,7 @@ impl Marks {
 
     /// Uses Raft's member list from now on.
     pub fn follow(&self, consensus: &Consensus) {
-        self.members.get_or_init(|| consensus.changes());
+        self.members.get_or_init(|| consensus.watch_members());
     }
 
     /// Starts this node's incarnation once it is a member, and sends the new mark to its peers. `index` is the last
@@ -212,19 +212,19 @@ impl Marks {
     ///
     /// # Errors
     /// Fails if the store cannot be written.
-    pub async fn begin_run(&self, cluster: ClusterId, index: u64) -> Result<Run> {
+    pub async fn begin_incarnation(&self, cluster: ClusterId, index: u64) -> Result<IncarnationRecord> {
         self.state.lock().cluster = Some(cluster);
         if self.phase() == Phase::Joining {
             // Get the number of the previous store's last incarnation from the peers.
             self.compare_all(false, RPC_TIMEOUT).await;
         }
-        let last_run = self.state.lock().record.table.last_run();
-        let (run, id) = (Run::begin_after(&self.store, last_run).await?, rand::random());
+        let last_run = self.state.lock().record.table.last_incarnation();
+        let (run, id) = (IncarnationRecord::begin_after(&self.store, last_run).await?, rand::random());
         let begin = |record: &mut Record| {
             if record.table.phase() == Phase::Joining {
-                record.table.joined(index);
+                record.table.mark_joined(index);
             }
-            record.table.begin_run(run.number, id);
+            record.table.begin_incarnation(run.number, id);
             record.rejoins = None;
         };
         self.update(begin).await?;
@@ -237,8 +237,8 @@ impl Marks {
     ///
     /// # Errors
     /// Fails if the store cannot be written.
-    pub async fn rebuilt(&self) -> Result<()> {
-        self.update(|record| record.table.rebuilt()).await
+    pub async fn mark_rebuilt(&self) -> Result<()> {
+        self.update(|record| record.table.mark_rebuilt()).await
     }
 
     /// Records the final mark of a clean shutdown and sends it to the peers.
@@ -278,10 +278,10 @@ impl Marks {
         Ok(!is_member_with_marks || self.is_in_contact(peer))
     }
 
-    async fn wait_for<T>(&self, look: impl Fn(&State) -> Option<T>) -> T {
+    async fn wait_for<T>(&self, check: impl Fn(&State) -> Option<T>) -> T {
         let mut changes = self.changed.subscribe();
         loop {
-            if let Some(found) = look(&self.state.lock()) {
+            if let Some(found) = check(&self.state.lock()) {
                 return found;
             }
             // The sender is a field of `self`, so this cannot fail.
@@ -354,13 +354,13 @@ impl Marks {
     async fn compare(&self, peer: Option<NodeId>, address: &str, flush: bool, within: Duration) {
         let exchange = async {
             let request = wire::encode(&self.with_state(|state| state.report(peer, flush)));
-            let request = request.map_err(Failure::Unreached)?;
-            let response = self.transport.ask(address, Service::Marks, request, within).await?;
-            wire::decode(&response).map_err(Failure::Lost)
+            let request = request.map_err(RpcError::Unreachable)?;
+            let response = self.transport.call(address, Service::Marks, request, within).await?;
+            wire::decode(&response).map_err(RpcError::NoResponse)
         };
         match (exchange.await, peer) {
             (Ok(report), _) => self.with_state(|state| state.receive(report)),
-            (Err(Failure::Answered(error)), Some(peer)) if error.kind() == ErrorKind::NotSupported => {
+            (Err(RpcError::Remote(error)), Some(peer)) if error.kind() == ErrorKind::NotSupported => {
                 self.with_state(|state| state.receive_unsupported(peer));
             }
             // The peer is called again in the next round.
@@ -384,8 +384,8 @@ async fn run(marks: Weak<Marks>) {
 }
 
 #[dyn_async]
-impl Answerer for Marks {
-    async fn answer(&self, _: NodeId, request: Bytes) -> Result<Bytes> {
+impl RpcHandler for Marks {
+    async fn handle_call(&self, _: NodeId, request: Bytes) -> Result<Bytes> {
         let report: state::Report = wire::decode(&request)?;
         let flush = report.flush;
         self.with_state(|state| state.receive(report));

@@ -135,23 +135,23 @@ impl State {
 
     /// Processes a peer's report.
     pub(super) fn receive(&mut self, report: Report) {
-        let Some(theirs) = report.cluster else {
+        let Some(remote_cluster) = report.cluster else {
             // An empty store has no history that could conflict, and its node must be able to join.
             self.witnesses.remove(&report.from);
             self.compared.insert(report.from, Instant::now());
             return;
         };
-        if self.cluster == Some(theirs) {
+        if self.cluster == Some(remote_cluster) {
             return self.compare(report);
         }
         if report.to != Some(self.me()) || !report.is_witness {
             return;
         }
         match self.cluster {
-            None => self.caller = Some(FormerCluster { id: theirs, roster: report.roster }),
-            Some(ours) if self.record.is_founder => {
+            None => self.caller = Some(FormerCluster { id: remote_cluster, roster: report.roster }),
+            Some(local_cluster) if self.record.is_founder => {
                 let address = report.roster.addresses.get(&report.from).map_or("", String::as_str);
-                let error = errors::second_cluster(self.me(), ours, theirs, report.from, address);
+                let error = errors::second_cluster(self.me(), local_cluster, remote_cluster, report.from, address);
                 self.conflict.get_or_insert(error);
             }
             Some(_) => {}

@@ -17,37 +17,37 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 
 /// Offset in milliseconds above which a clock counts as wrong. It exceeds any plausible round-trip error.
-const OFF: i64 = 5000;
+const SKEW_WARNING_MILLIS: i64 = 5000;
 
 /// Offset in milliseconds below which a wrong clock counts as correct again.
-const RIGHT: i64 = 2000;
+const SKEW_RECOVERED_MILLIS: i64 = 2000;
 
 const HINT: &str =
     "Set the clock and synchronize it with NTP (chrony or systemd-timesyncd). Until then, now() is wrong on this node.";
 
 /// Monitors the offsets between the peers' clocks and this node's.
 #[derive(Debug)]
-pub(super) struct Clocks {
+pub(super) struct ClockMonitor {
     /// The time for which the clock must be wrong before a warning, long enough for all peers to have responded.
-    all: Duration,
-    seen: Mutex<Seen>,
+    warning_delay: Duration,
+    offsets: Mutex<ClockOffsets>,
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct ClockOffsets {
     /// The last measured offset of each peer in milliseconds, positive if the peer is ahead.
     ahead: BTreeMap<NodeId, i64>,
     /// The time since which this node's clock has been wrong.
-    off: Option<Instant>,
+    skewed_since: Option<Instant>,
     /// True if the warning has been logged.
-    is_told: bool,
+    has_warned: bool,
 }
 
 /// Encodes this node's current time for a peer.
 ///
 /// # Errors
 /// Fails only if encoding fails, which cannot happen in practice.
-pub(super) fn answer() -> Result<Bytes> {
+pub(super) fn encode_current_time() -> Result<Bytes> {
     wire::encode(&now())
 }
 
@@ -57,22 +57,22 @@ fn now() -> i64 {
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
 
-impl Clocks {
+impl ClockMonitor {
     /// Creates a monitor for a cluster with the given heartbeat interval.
-    pub(super) fn new(heartbeat: Duration) -> Clocks {
+    pub(super) fn new(heartbeat: Duration) -> ClockMonitor {
         // Allow one heartbeat round, plus time for the responses.
-        Clocks { all: heartbeat * 3 / 2, seen: Mutex::default() }
+        ClockMonitor { warning_delay: heartbeat * 3 / 2, offsets: Mutex::default() }
     }
 
     /// Records the time in a peer's response, which arrived `after` the request was sent.
-    pub(super) fn heard(&self, node: NodeId, answer: &[u8], after: Duration) {
+    pub(super) fn record_response(&self, node: NodeId, response: &[u8], after: Duration) {
         // Older versions do not send their time.
-        let Ok(there) = wire::decode::<i64>(answer) else { return };
+        let Ok(remote_time) = wire::decode::<i64>(response) else { return };
         let aged = i64::try_from(after.as_millis() / 2).unwrap_or(i64::MAX);
-        let mut seen = self.seen.lock();
-        seen.ahead.insert(node, there.saturating_add(aged).saturating_sub(now()));
-        let others = seen.others();
-        match seen.judge(Instant::now(), self.all) {
+        let mut seen = self.offsets.lock();
+        seen.ahead.insert(node, remote_time.saturating_add(aged).saturating_sub(now()));
+        let others = seen.median_offset();
+        match seen.check_transition(Instant::now(), self.warning_delay) {
             Some(true) => {
                 let off = Duration::from_secs(others.unsigned_abs() / 1000);
                 let side = if others < 0 { "ahead of" } else { "behind" };
@@ -84,9 +84,9 @@ impl Clocks {
     }
 }
 
-impl Seen {
+impl ClockOffsets {
     /// Returns the median offset of the peers. Of two middle values, it uses the one closer to zero.
-    fn others(&self) -> i64 {
+    fn median_offset(&self) -> i64 {
         let mut ahead: Vec<i64> = self.ahead.values().copied().collect();
         ahead.sort_unstable();
         let middle = [ahead.len().saturating_sub(1) / 2, ahead.len() / 2];
@@ -95,14 +95,15 @@ impl Seen {
 
     /// Returns `Some(true)` when the clock has been wrong for `min_duration`, `Some(false)` when it is correct again,
     /// and `None` if nothing changed.
-    fn judge(&mut self, now: Instant, long: Duration) -> Option<bool> {
-        let is_off = self.others().abs() > if self.is_told { RIGHT } else { OFF };
-        let since = if is_off { *self.off.get_or_insert(now) } else { now };
+    fn check_transition(&mut self, now: Instant, min_duration: Duration) -> Option<bool> {
+        let is_off =
+            self.median_offset().abs() > if self.has_warned { SKEW_RECOVERED_MILLIS } else { SKEW_WARNING_MILLIS };
+        let since = if is_off { *self.skewed_since.get_or_insert(now) } else { now };
         if !is_off {
-            self.off = None;
+            self.skewed_since = None;
         }
-        let tells = is_off && (self.is_told || now - since >= long);
-        (std::mem::replace(&mut self.is_told, tells) != tells).then_some(tells)
+        let should_warn = is_off && (self.has_warned || now - since >= min_duration);
+        (std::mem::replace(&mut self.has_warned, should_warn) != should_warn).then_some(should_warn)
     }
 }
 
@@ -112,12 +113,12 @@ mod tests {
 
     const HOUR: i64 = 3_600_000;
 
-    fn seen(ahead: &[i64]) -> Seen {
-        Seen { ahead: (1..).map(NodeId).zip(ahead.iter().copied()).collect(), ..Seen::default() }
+    fn seen(ahead: &[i64]) -> ClockOffsets {
+        ClockOffsets { ahead: (1..).map(NodeId).zip(ahead.iter().copied()).collect(), ..ClockOffsets::default() }
     }
 
     #[test]
-    fn a_node_is_compared_with_most_of_the_others() {
+    fn offset_is_the_median_of_the_peers() {
         for (others, expected) in [
             (&[][..], 0),
             // With two nodes, it is impossible to tell which clock is right.
@@ -127,40 +128,40 @@ mod tests {
             (&[HOUR, -HOUR, -7], -7),
             (&[-HOUR, 0, -HOUR, -HOUR], -HOUR),
         ] {
-            assert_eq!(seen(others).others(), expected, "{others:?}");
+            assert_eq!(seen(others).median_offset(), expected, "{others:?}");
         }
     }
 
     #[test]
-    fn a_clock_that_is_off_is_told_once_and_forgiven() {
+    fn warns_once_about_wrong_clock_and_reports_recovery() {
         const ALL: Duration = Duration::from_secs(7);
         let (mut seen, began) = (seen(&[HOUR]), Instant::now());
         let mut judge = |ahead: i64, after: Duration| {
             seen.ahead.insert(NodeId(1), ahead);
-            seen.judge(began + after, ALL)
+            seen.check_transition(began + after, ALL)
         };
-        let told = [
+        let cases = [
             // So far, only the first peer to respond has been measured.
             (HOUR, Duration::ZERO, None),
             (0, ALL / 2, None),
             (HOUR, ALL, None),
             (HOUR, ALL * 2, Some(true)),
-            (RIGHT + 1, ALL * 3, None),
+            (SKEW_RECOVERED_MILLIS + 1, ALL * 3, None),
             (0, ALL * 3, Some(false)),
-            (RIGHT + 1, ALL * 9, None),
+            (SKEW_RECOVERED_MILLIS + 1, ALL * 9, None),
         ];
-        for (ahead, after, expected) in told {
+        for (ahead, after, expected) in cases {
             assert_eq!(judge(ahead, after), expected, "{ahead} ms after {after:?}");
         }
     }
 
     #[test]
-    fn nodes_of_earlier_versions_say_nothing() -> Result<()> {
-        let clocks = Clocks::new(Duration::ZERO);
-        clocks.heard(NodeId(1), &[], Duration::ZERO);
-        assert!(clocks.seen.lock().ahead.is_empty());
-        clocks.heard(NodeId(1), &answer()?, Duration::ZERO);
-        assert!(clocks.seen.lock().others().abs() < OFF);
+    fn ignores_responses_without_a_time() -> Result<()> {
+        let clocks = ClockMonitor::new(Duration::ZERO);
+        clocks.record_response(NodeId(1), &[], Duration::ZERO);
+        assert!(clocks.offsets.lock().ahead.is_empty());
+        clocks.record_response(NodeId(1), &encode_current_time()?, Duration::ZERO);
+        assert!(clocks.offsets.lock().median_offset().abs() < SKEW_WARNING_MILLIS);
         Ok(())
     }
 }

@@ -4,7 +4,7 @@
 
 use super::Members;
 use crate::records::Records;
-use atoll_protocol::membership::Told;
+use atoll_protocol::membership::NodeStats;
 use nix::time::{ClockId, clock_gettime};
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
@@ -17,7 +17,7 @@ const PERIOD: Duration = Duration::from_secs(2);
 
 /// Number of recent writes of which the fastest is reported. Slower ones waited for concurrent writes, which is already
 /// counted as load.
-const WRITES: usize = 8;
+const WRITE_SAMPLES: usize = 8;
 
 /// The name of the record that is written.
 const PROBE: &str = "probe";
@@ -25,23 +25,23 @@ const PROBE: &str = "probe";
 /// Reports measurements until this incarnation ends.
 pub(super) async fn run(members: Weak<Members>, records: Records) {
     let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get) as f64;
-    let mut writes = VecDeque::with_capacity(WRITES);
-    let (mut seen, mut used) = (Instant::now(), processor_time());
+    let mut writes = VecDeque::with_capacity(WRITE_SAMPLES);
+    let (mut sampled_at, mut used) = (Instant::now(), processor_time());
     loop {
         tokio::time::sleep(PERIOD).await;
-        let Some(members) = members.upgrade().filter(|members| !members.is_over()) else { return };
+        let Some(members) = members.upgrade().filter(|members| !members.is_terminated()) else { return };
         let began = Instant::now();
         if records.write(PROBE, &()).await.is_ok() {
-            writes.truncate(WRITES - 1);
+            writes.truncate(WRITE_SAMPLES - 1);
             writes.push_front(began.elapsed());
         }
         let (now, used_now) = (Instant::now(), processor_time());
-        let load = used_now.saturating_sub(used).as_secs_f64() / (now - seen).as_secs_f64() / processors;
-        (seen, used) = (now, used_now);
-        members.tell(Told {
+        let load = used_now.saturating_sub(used).as_secs_f64() / (now - sampled_at).as_secs_f64() / processors;
+        (sampled_at, used) = (now, used_now);
+        members.set_stats(NodeStats {
             load: (load.clamp(0.0, 1.0) * 1000.0) as u16,
             apply: writes.iter().min().copied().unwrap_or_default(),
-            ..Told::default()
+            ..NodeStats::default()
         });
     }
 }

@@ -10,24 +10,24 @@
 //! Invariant: the state machine never waits for a message, and no message waits for another.
 
 mod clocks;
+mod incarnations;
 mod measure;
-mod runs;
 mod traffic;
 
-pub use atoll_protocol::membership::{BadOptions, Options, State, Told, View};
-pub use runs::Run;
+pub use atoll_protocol::membership::{InvalidOptions, NodeStats, Options, State, View};
+pub use incarnations::IncarnationRecord;
 
 use crate::clock::{Alarm, Driver};
 use crate::records::Records;
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
-use atoll_ports::transport::{Answerer, Failure, Service, Transport};
+use atoll_ports::transport::{RpcError, RpcHandler, Service, Transport};
 use atoll_protocol::membership::{Address, Effect, Input, Membership, Message};
 use atoll_protocol::{Incarnation, Time};
 use atoll_storage::Store;
 use bytes::Bytes;
-use clocks::Clocks;
+use clocks::ClockMonitor;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -38,11 +38,11 @@ use tokio::time::Instant;
 use traffic::Traffic;
 
 /// Timeout for sending one message.
-const DEADLINE: Duration = Duration::from_secs(1);
+const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request to [`Service::Membership`].
 #[derive(Debug, Serialize, Deserialize)]
-enum Question {
+enum MembershipRequest {
     /// A message of the membership protocol.
     Message(Message),
     /// An opaque election request. The response is opaque too.
@@ -57,7 +57,7 @@ pub struct Identity {
     /// The node's ID.
     pub node: NodeId,
     /// The node's current incarnation.
-    pub run: Run,
+    pub run: IncarnationRecord,
     /// The address at which peers reach the node, as `host:port`.
     pub address: String,
 }
@@ -77,10 +77,10 @@ pub struct Members {
     alarm: Alarm,
     machine: Mutex<Membership>,
     traffic: Traffic,
-    clocks: Clocks,
+    clocks: ClockMonitor,
     changes: watch::Sender<()>,
-    over: watch::Sender<bool>,
-    elections: Mutex<Option<Weak<dyn Answerer>>>,
+    terminated: watch::Sender<bool>,
+    elections: Mutex<Option<Weak<dyn RpcHandler>>>,
 }
 
 impl Members {
@@ -103,13 +103,13 @@ impl Members {
             alarm,
             machine: Mutex::new(machine),
             traffic: Traffic::default(),
-            clocks: Clocks::new(options.interval()),
+            clocks: ClockMonitor::new(options.interval()),
             changes: watch::Sender::default(),
-            over: watch::Sender::new(false),
+            terminated: watch::Sender::new(false),
             elections: Mutex::default(),
         });
         members.step(Input::Join(seeds.into_iter().map(Address).collect()));
-        Alarm::set(&members);
+        Alarm::spawn(&members);
         members
     }
 
@@ -162,8 +162,8 @@ impl Members {
     }
 
     /// Sets the load statistics that this node reports to its peers.
-    pub fn tell(&self, told: Told) {
-        self.step(Input::Tell(told));
+    pub fn set_stats(&self, stats: NodeStats) {
+        self.step(Input::SetStats(stats));
     }
 
     /// Starts to measure and report this node's load and write latency, until this incarnation ends. Requires a tokio
@@ -183,41 +183,46 @@ impl Members {
     }
 
     /// Makes this incarnation leave the cluster. Returns when the peers have acknowledged or cannot be reached. A later
-    /// incarnation can rejoin. See [`Run::end`].
+    /// incarnation can rejoin. See [`IncarnationRecord::end`].
     pub async fn leave(&self) {
         self.step(Input::Leave);
-        self.over().await;
+        self.terminated().await;
     }
 
     /// Waits until this incarnation is no longer a member, because it left, was removed or was superseded. It has no
     /// further work then.
-    pub async fn over(&self) {
+    pub async fn terminated(&self) {
         // The sender is a field of `self`, so this cannot fail.
-        let _ = self.over.subscribe().wait_for(|over| *over).await;
+        let _ = self.terminated.subscribe().wait_for(|over| *over).await;
     }
 
     /// Returns true if this incarnation is no longer a member.
-    pub fn is_over(&self) -> bool {
-        *self.over.borrow()
+    pub fn is_terminated(&self) -> bool {
+        *self.terminated.borrow()
     }
 
     /// Sets the handler for election requests from peers.
-    pub(crate) fn has_elections_answered_by(&self, answerer: Weak<dyn Answerer>) {
-        *self.elections.lock() = Some(answerer);
+    pub(crate) fn set_election_handler(&self, handler: Weak<dyn RpcHandler>) {
+        *self.elections.lock() = Some(handler);
     }
 
     /// Sends an election request to another node.
     ///
     /// # Errors
-    /// Returns any [`Failure`]. A refused connection is also reported to the failure detector.
-    pub(crate) async fn ask(&self, node: NodeId, question: &[u8], within: Duration) -> Result<Bytes, Failure> {
-        let address = self.address(node).map_err(Failure::Unreached)?;
-        let question = wire::encode(&Question::Election(question.to_vec())).map_err(Failure::Unreached)?;
-        let answer = self.transport.ask(&address, Service::Membership, question, within).await;
-        if let Err(Failure::Absent(_)) = answer {
-            self.step(Input::Absent(node));
+    /// Returns any [`RpcError`]. A refused connection is also reported to the failure detector.
+    pub(crate) async fn call_election(
+        &self,
+        node: NodeId,
+        request: &[u8],
+        within: Duration,
+    ) -> Result<Bytes, RpcError> {
+        let address = self.address(node).map_err(RpcError::Unreachable)?;
+        let request = wire::encode(&MembershipRequest::Election(request.to_vec())).map_err(RpcError::Unreachable)?;
+        let response = self.transport.call(&address, Service::Membership, request, within).await;
+        if let Err(RpcError::ConnectionRefused(_)) = response {
+            self.step(Input::ConnectionRefused(node));
         }
-        answer
+        response
     }
 
     fn step(&self, input: Input) {
@@ -226,62 +231,62 @@ impl Members {
             machine.step(self.alarm.now(), input)
         };
         self.alarm.reset();
-        effects.into_iter().for_each(|effect| self.carry_out(effect));
+        effects.into_iter().for_each(|effect| self.execute_effect(effect));
     }
 
-    fn carry_out(&self, effect: Effect) {
+    fn execute_effect(&self, effect: Effect) {
         match effect {
             Effect::Send(to, message) => self.send(to, message),
             Effect::Changed(run, state) => {
                 tracing::info!(node = %run.node, run = run.run, %state, "cluster node changed state");
                 self.changes.send_replace(());
             }
-            Effect::Refuse(node, address, reason) => {
+            Effect::Rejected(node, address, reason) => {
                 tracing::warn!(%node, %address, %reason, "rejected a message from another node");
             }
-            Effect::RefusedBy(node, address, reason) => {
+            Effect::RejectedBy(node, address, reason) => {
                 tracing::error!(%node, %address, %reason, "another node rejected this node");
             }
             Effect::Paused(late) => tracing::warn!(?late, "this node was paused"),
-            Effect::Over => {
+            Effect::Terminated => {
                 tracing::info!(me = %self.me(), "this incarnation is no longer a member of the cluster");
-                self.over.send_replace(true);
+                self.terminated.send_replace(true);
                 self.changes.send_replace(());
             }
         }
     }
 
     fn send(&self, to: Address, message: Message) {
-        let question = match wire::encode(&Question::Message(message)) {
-            Ok(question) => question,
+        let request = match wire::encode(&MembershipRequest::Message(message)) {
+            Ok(request) => request,
             Err(error) => return tracing::error!(%error, "could not encode a membership message"),
         };
-        if self.traffic.enter(&to) {
-            tokio::spawn(deliver(self.this.clone(), self.transport.clone(), to, question));
+        if self.traffic.try_acquire(&to) {
+            tokio::spawn(deliver(self.this.clone(), self.transport.clone(), to, request));
         }
     }
 
     /// Handles the result of sending a message, which took `elapsed`.
-    fn delivered(&self, to: &Address, taken: Result<Bytes, Failure>, after: Duration) {
-        self.traffic.leave(to);
-        self.traffic.note(to, taken.as_ref().err());
+    fn on_send_result(&self, to: &Address, result: Result<Bytes, RpcError>, elapsed: Duration) {
+        self.traffic.release(to);
+        self.traffic.log_result(to, result.as_ref().err());
         let Some(node) = self.machine.lock().node_at(to) else { return };
-        match taken {
-            Ok(answer) => {
-                self.clocks.heard(node, &answer, after);
-                self.step(Input::RoundTrip(node, after));
+        match result {
+            Ok(response) => {
+                self.clocks.record_response(node, &response, elapsed);
+                self.step(Input::RoundTrip(node, elapsed));
             }
-            Err(Failure::Absent(_)) => self.step(Input::Absent(node)),
-            Err(Failure::Unreached(_) | Failure::Lost(_) | Failure::Answered(_)) => {}
+            Err(RpcError::ConnectionRefused(_)) => self.step(Input::ConnectionRefused(node)),
+            Err(RpcError::Unreachable(_) | RpcError::NoResponse(_) | RpcError::Remote(_)) => {}
         }
     }
 }
 
-async fn deliver(members: Weak<Members>, transport: Arc<dyn Transport>, to: Address, question: Bytes) {
+async fn deliver(members: Weak<Members>, transport: Arc<dyn Transport>, to: Address, request: Bytes) {
     let sent = Instant::now();
-    let taken = transport.ask(&to.0, Service::Membership, question, DEADLINE).await;
+    let result = transport.call(&to.0, Service::Membership, request, SEND_TIMEOUT).await;
     if let Some(members) = members.upgrade() {
-        members.delivered(&to, taken, sent.elapsed());
+        members.on_send_result(&to, result, sent.elapsed());
     }
 }
 
@@ -300,21 +305,21 @@ impl Driver for Members {
 }
 
 #[dyn_async]
-impl Answerer for Members {
-    async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes> {
-        match wire::decode(&question)? {
-            Question::Message(message) if message.from.node != from => {
+impl RpcHandler for Members {
+    async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
+        match wire::decode(&request)? {
+            MembershipRequest::Message(message) if message.from.node != from => {
                 let message = format!("node {from} sent a message on behalf of node {}", message.from.node);
                 Err(Error::new(ErrorKind::ProtocolViolation, message))
             }
-            Question::Message(message) => {
+            MembershipRequest::Message(message) => {
                 self.step(Input::Received(message));
-                clocks::answer()
+                clocks::encode_current_time()
             }
-            Question::Election(question) => {
-                let answerer = self.elections.lock().as_ref().and_then(Weak::upgrade);
-                let answerer = answerer.ok_or_else(not_ready)?;
-                answerer.answer(from, question.into()).await
+            MembershipRequest::Election(request) => {
+                let handler = self.elections.lock().as_ref().and_then(Weak::upgrade);
+                let handler = handler.ok_or_else(not_ready)?;
+                handler.handle_call(from, request.into()).await
             }
         }
     }

@@ -9,7 +9,7 @@
 //! above its result from a majority. That majority includes a sealed server, so the result is below the new floor. An
 //! old session that starts after the seal cannot reach a majority.
 
-use super::{Generation, Lanes, Place, Question};
+use super::{Generation, Lanes, TimestampContext, TimestampRequest};
 use crate::consensus::{Consensus, Registry};
 use crate::wire;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
@@ -20,21 +20,21 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The smallest number of servers that tolerates one failure.
-pub(super) const ENOUGH: usize = 3;
+pub(super) const MIN_FAULT_TOLERANT_SERVERS: usize = 3;
 
 /// The gap before a new generation if a majority of the old servers is lost, so that their clocks are unknown. Three
 /// servers would need three years at a million timestamps per second to count this far.
-const SKIP: u64 = 1 << 48;
+const LOST_GENERATION_GAP: u64 = 1 << 48;
 
 /// The metadata key of the first generation's [`ServerSet`].
 const FIRST: &[u8] = b"timestamps";
 
 /// The metadata key of the current [`ServerChoice`], once the first generation has been replaced.
-const LATER: &[u8] = b"timestamps/generation";
+const CURRENT_GENERATION_KEY: &[u8] = b"timestamps/generation";
 
 /// A set of servers. A server is a node with a specific store, because a different store does not have its clock.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Chosen {
+pub(super) struct ServerSet {
     pub(super) lanes: Lanes,
     /// The random store IDs of all nodes that responded.
     pub(super) stores: BTreeMap<NodeId, u64>,
@@ -42,63 +42,65 @@ pub(super) struct Chosen {
 
 /// The servers of one generation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Choice {
+pub(super) struct ServerChoice {
     pub(super) generation: Generation,
-    pub(super) servers: Chosen,
+    pub(super) servers: ServerSet,
 }
 
-impl Choice {
-    pub(super) fn first(servers: Chosen) -> Choice {
-        Choice { generation: Generation::FIRST, servers }
+impl ServerChoice {
+    pub(super) fn first(servers: ServerSet) -> ServerChoice {
+        ServerChoice { generation: Generation::FIRST, servers }
     }
 
     /// Reads the current choice from the cluster metadata.
-    pub(super) fn read(value: impl Fn(&[u8]) -> Result<Option<Vec<u8>>>) -> Result<Option<Choice>> {
-        match value(LATER)? {
+    pub(super) fn read(value: impl Fn(&[u8]) -> Result<Option<Vec<u8>>>) -> Result<Option<ServerChoice>> {
+        match value(CURRENT_GENERATION_KEY)? {
             Some(later) => wire::decode(&later).map(Some),
-            None => value(FIRST)?.map(|first| wire::decode(&first).map(Choice::first)).transpose(),
+            None => value(FIRST)?.map(|first| wire::decode(&first).map(ServerChoice::first)).transpose(),
         }
     }
 
     fn key_and_value(&self) -> Result<(&'static [u8], Vec<u8>)> {
         Ok(match self.generation == Generation::FIRST {
             true => (FIRST, wire::encode(&self.servers)?.to_vec()),
-            false => (LATER, wire::encode(self)?.to_vec()),
+            false => (CURRENT_GENERATION_KEY, wire::encode(self)?.to_vec()),
         })
     }
 
     /// Returns true if the cluster's membership requires a different set of servers.
     pub(super) fn is_outdated(&self, consensus: &Consensus) -> bool {
         let lanes = &self.servers.lanes.0;
-        let has_grown = lanes.len() < ENOUGH && consensus.voters().len() >= ENOUGH;
+        let has_grown =
+            lanes.len() < MIN_FAULT_TOLERANT_SERVERS && consensus.voters().len() >= MIN_FAULT_TOLERANT_SERVERS;
         has_grown || lanes.iter().any(|node| consensus.address(*node).is_none())
     }
 }
 
 /// Sends a request to a node, which may be this node.
-pub(super) trait Nodes {
-    async fn ask<T: DeserializeOwned>(&self, node: NodeId, question: Question) -> Result<T>;
+pub(super) trait NodeCaller {
+    async fn call_node<T: DeserializeOwned>(&self, node: NodeId, request: TimestampRequest) -> Result<T>;
 }
 
 /// Chooses the servers on the coordinator. Only one choice may be in progress at a time.
 pub(super) struct Chooser<'a, N> {
-    pub(super) place: &'a Place,
+    pub(super) context: &'a TimestampContext,
     pub(super) nodes: &'a N,
 }
 
-impl<N: Nodes> Chooser<'_, N> {
+impl<N: NodeCaller> Chooser<'_, N> {
     /// Returns the current choice. Makes a new one first if there is none, or if its generation is `replace`.
-    pub(super) async fn choose(&self, replace: Option<u64>) -> Result<Choice> {
-        let Place { consensus, coordination, .. } = self.place;
-        let epoch = coordination.holds().ok_or_else(|| {
+    pub(super) async fn choose(&self, replace: Option<u64>) -> Result<ServerChoice> {
+        let TimestampContext { consensus, coordination, .. } = self.context;
+        let epoch = coordination.held_epoch().ok_or_else(|| {
             let message = "timestamp servers have not been chosen yet, and this node is not the coordinator";
             Error::new(ErrorKind::SiteUnavailable, message).hint("Try again in a moment.")
         })?;
-        let branch = consensus.home(epoch, Consensus::draw_run()).begin(BranchOptions::default()).await?;
+        let branch =
+            consensus.metadata_site(epoch, Consensus::generate_run_id()).begin(BranchOptions::default()).await?;
         let values =
             || branch.meta().ok_or_else(|| Error::internal("cluster metadata is not available in this branch"));
-        let choice = match Choice::read(|key| values()?.get(key))? {
-            None => Choice::first(self.candidates().await?),
+        let choice = match ServerChoice::read(|key| values()?.get(key))? {
+            None => ServerChoice::first(self.candidates().await?),
             Some(old) if replace == Some(old.generation.number) => self.successor(&old).await?,
             Some(current) => return Ok(current),
         };
@@ -111,11 +113,12 @@ impl<N: Nodes> Chooser<'_, N> {
     }
 
     /// Chooses servers from the voters that respond.
-    async fn candidates(&self) -> Result<Chosen> {
-        let voters = self.place.consensus.voters();
-        let store_of = async |node: &NodeId| Some((*node, self.nodes.ask(*node, Question::Store).await.ok()?));
+    async fn candidates(&self) -> Result<ServerSet> {
+        let voters = self.context.consensus.voters();
+        let store_of =
+            async |node: &NodeId| Some((*node, self.nodes.call_node(*node, TimestampRequest::Store).await.ok()?));
         let stores: BTreeMap<NodeId, u64> = join_all(voters.iter().map(store_of)).await.into_iter().flatten().collect();
-        let needed = voters.len().min(ENOUGH);
+        let needed = voters.len().min(MIN_FAULT_TOLERANT_SERVERS);
         if stores.len() < needed {
             let message = format!(
                 "only {} of {} nodes responded, but {needed} are required as timestamp servers",
@@ -124,25 +127,27 @@ impl<N: Nodes> Chooser<'_, N> {
             );
             return Err(Error::new(ErrorKind::SiteUnavailable, message).hint("Start the nodes that are down."));
         }
-        Ok(Chosen { lanes: Lanes::among(stores.keys().copied())?, stores })
+        Ok(ServerSet { lanes: Lanes::among(stores.keys().copied())?, stores })
     }
 
-    async fn successor(&self, old: &Choice) -> Result<Choice> {
+    async fn successor(&self, old: &ServerChoice) -> Result<ServerChoice> {
         let servers = self.candidates().await?;
         // During a rolling upgrade, a node with an older release would be unable to get timestamps from a new
         // generation.
-        try_join_all(servers.stores.keys().map(|node| self.nodes.ask::<()>(*node, Question::SupportsGenerations)))
-            .await?;
+        try_join_all(
+            servers.stores.keys().map(|node| self.nodes.call_node::<()>(*node, TimestampRequest::SupportsGenerations)),
+        )
+        .await?;
         let floor = self.seal(old, &servers).await?;
-        Ok(Choice { generation: Generation { number: old.generation.number + 1, floor }, servers })
+        Ok(ServerChoice { generation: Generation { number: old.generation.number + 1, floor }, servers })
     }
 
     /// Ends a generation and returns an upper bound on its timestamps.
-    async fn seal(&self, old: &Choice, new: &Chosen) -> Result<Timestamp> {
-        let Chosen { lanes, stores } = &old.servers;
+    async fn seal(&self, old: &ServerChoice, new: &ServerSet) -> Result<Timestamp> {
+        let ServerSet { lanes, stores } = &old.servers;
         let is_gone = |node: &NodeId| {
             let has_other_store = new.stores.get(node).is_some_and(|store| stores.get(node) != Some(store));
-            has_other_store || self.place.consensus.address(*node).is_none()
+            has_other_store || self.context.consensus.address(*node).is_none()
         };
         let remaining: Vec<NodeId> = lanes.0.iter().copied().filter(|node| !is_gone(node)).collect();
         let quorum = lanes.servers()?.quorum();
@@ -156,14 +161,14 @@ impl<N: Nodes> Chooser<'_, N> {
             return Err(too_few());
         }
         // A removed server that is still running is sealed too, but its response is not required.
-        let question = || Question::Seal { generation: old.generation.number };
-        let seal = async |node: &NodeId| Some((*node, self.nodes.ask(*node, question()).await.ok()?));
+        let request = || TimestampRequest::Seal { generation: old.generation.number };
+        let seal = async |node: &NodeId| Some((*node, self.nodes.call_node(*node, request()).await.ok()?));
         let bounds: BTreeMap<NodeId, Timestamp> =
             join_all(lanes.0.iter().map(seal)).await.into_iter().flatten().collect();
         if bounds.len() < quorum && !remaining.iter().all(|node| bounds.contains_key(node)) {
             return Err(too_few());
         }
-        let skip = if bounds.len() < quorum { SKIP } else { 0 };
+        let skip = if bounds.len() < quorum { LOST_GENERATION_GAP } else { 0 };
         let highest = bounds.into_values().fold(old.generation.floor, Timestamp::max);
         Ok(Timestamp(highest.0.saturating_add(skip)))
     }

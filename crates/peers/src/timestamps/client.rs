@@ -2,11 +2,11 @@
 //!
 //! Invariant: the state machine is notified whenever a waiter stops waiting, for any reason.
 
-use super::Way;
+use super::ServerRouter;
 use crate::clock::{Alarm, Driver};
 use atoll_model::{Error, Result, Timestamp};
 use atoll_protocol::timestamp::client::{Effect, Input, Options};
-use atoll_protocol::timestamp::{self, Request, ServerId, Servers, WaiterId};
+use atoll_protocol::timestamp::{self, Request, ServerCount, ServerId, WaiterId};
 use atoll_protocol::{Incarnation, Time};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 /// This node's timestamp client.
 pub(super) struct Client {
     this: Weak<Client>,
-    way: Arc<Way>,
+    router: Arc<ServerRouter>,
     alarm: Alarm,
     state: Mutex<State>,
     /// Stored because a waiter may be dropped on a thread without a runtime.
@@ -31,21 +31,26 @@ struct State {
 }
 
 impl Client {
-    pub(super) fn begin(me: Incarnation, servers: Servers, options: Options, way: Arc<Way>) -> Arc<Client> {
+    pub(super) fn begin(
+        me: Incarnation,
+        servers: ServerCount,
+        options: Options,
+        router: Arc<ServerRouter>,
+    ) -> Arc<Client> {
         let machine = timestamp::Client::new(me, servers, options);
         let client = Arc::new_cyclic(|this| Client {
             this: this.clone(),
-            way,
+            router,
             alarm: Alarm::new(),
             state: Mutex::new(State { machine, waiters: HashMap::new(), next: 0 }),
             runtime: Handle::current(),
         });
-        Alarm::set(&client);
+        Alarm::spawn(&client);
         client
     }
 
     pub(super) async fn next(&self) -> Result<Timestamp> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, result) = oneshot::channel();
         let id = {
             let mut state = self.state.lock();
             state.next += 1;
@@ -53,9 +58,9 @@ impl Client {
             state.waiters.insert(id, sender);
             id
         };
-        let _waiting = Waiting { client: self, id };
-        self.step(Input::Ask(id));
-        answer.await.unwrap_or_else(|_| Err(Error::internal("timestamp request was dropped without a response")))
+        let _waiting = WaiterGuard { client: self, id };
+        self.step(Input::Request(id));
+        result.await.unwrap_or_else(|_| Err(Error::internal("timestamp request was dropped without a response")))
     }
 
     fn step(&self, input: Input) {
@@ -65,10 +70,10 @@ impl Client {
             for effect in state.machine.step(self.alarm.now(), input) {
                 match effect {
                     Effect::Send(server, request) => sends.push((server, request)),
-                    Effect::Answer(waiter, answer) => {
+                    Effect::Respond(waiter, result) => {
                         if let Some(waiter) = state.waiters.remove(&waiter) {
                             // The waiter may have just been cancelled.
-                            let _ = waiter.send(answer);
+                            let _ = waiter.send(result);
                         }
                     }
                 }
@@ -76,15 +81,15 @@ impl Client {
         }
         self.alarm.reset();
         for (server, request) in sends {
-            self.runtime.spawn(ask(self.this.clone(), self.way.clone(), server, request));
+            self.runtime.spawn(send_request(self.this.clone(), self.router.clone(), server, request));
         }
     }
 }
 
 /// Sends one request. These tasks are bounded, because each has a timeout and there is at most one per server and
 /// session.
-async fn ask(client: Weak<Client>, way: Arc<Way>, server: ServerId, request: Request) {
-    let input = match way.ask(server, request).await {
+async fn send_request(client: Weak<Client>, router: Arc<ServerRouter>, server: ServerId, request: Request) {
+    let input = match router.call(server, request).await {
         Ok(reply) => Input::Reply(reply),
         Err(error) => {
             tracing::debug!(%server, %error, "timestamp server did not respond");
@@ -97,16 +102,16 @@ async fn ask(client: Weak<Client>, way: Arc<Way>, server: ServerId, request: Req
 }
 
 /// A guard that cancels a timestamp request when it is dropped.
-struct Waiting<'a> {
+struct WaiterGuard<'a> {
     client: &'a Client,
     id: WaiterId,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         let unanswered = self.client.state.lock().waiters.remove(&self.id).is_some();
         if unanswered {
-            self.client.step(Input::Leave(self.id));
+            self.client.step(Input::Cancel(self.id));
         }
     }
 }

@@ -3,8 +3,8 @@
 //!
 //! Invariant: a node serves a generation only with the store that it had when that generation was chosen.
 
-use super::choice::{Choice, Chooser, Chosen, ENOUGH, Nodes};
-use super::{Generation, Options, Question, Timestamps};
+use super::choice::{Chooser, MIN_FAULT_TOLERANT_SERVERS, NodeCaller, ServerChoice, ServerSet};
+use super::{Generation, Options, TimestampRequest, Timestamps};
 use crate::consensus::{Consensus, Registry};
 use crate::coordinator::{Coordination, Role};
 use crate::membership::Members;
@@ -12,7 +12,7 @@ use crate::records::Records;
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
-use atoll_ports::transport::{Answerer, Service, Transport};
+use atoll_ports::transport::{RpcHandler, Service, Transport};
 use atoll_storage::Store;
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -34,7 +34,7 @@ const CHOICE_TIMEOUT: Duration = Duration::from_secs(5);
 const STORE: &str = "store";
 
 /// The components of a node that the timestamp service uses.
-pub struct Place {
+pub struct TimestampContext {
     /// The node's store.
     pub store: Arc<Store>,
     /// The transport to other nodes.
@@ -52,7 +52,7 @@ pub struct Place {
 pub struct ClusterTimestamps {
     this: Weak<ClusterTimestamps>,
     options: Options,
-    place: Place,
+    context: TimestampContext,
     /// The random ID of this node's store.
     store: u64,
     choosing: tokio::sync::Mutex<()>,
@@ -67,20 +67,20 @@ impl ClusterTimestamps {
     ///
     /// # Errors
     /// Returns the store's errors.
-    pub async fn begin(options: Options, place: Place) -> Result<Arc<ClusterTimestamps>> {
-        let records = Records::open(&place.store)?;
+    pub async fn begin(options: Options, context: TimestampContext) -> Result<Arc<ClusterTimestamps>> {
+        let records = Records::open(&context.store)?;
         let store = match records.read(STORE)? {
             Some(store) => store,
             None => {
-                let drawn = rand::random();
-                records.write(STORE, &drawn).await?;
-                drawn
+                let generated = rand::random();
+                records.write(STORE, &generated).await?;
+                generated
             }
         };
         let timestamps = Arc::new_cyclic(|this: &Weak<ClusterTimestamps>| ClusterTimestamps {
             this: this.clone(),
             options,
-            place,
+            context,
             store,
             choosing: tokio::sync::Mutex::default(),
             opening: parking_lot::Mutex::default(),
@@ -96,11 +96,11 @@ impl ClusterTimestamps {
     /// # Errors
     /// Returns `SiteUnavailable` if too few servers respond in time or the servers cannot be chosen now, and
     /// `ProgramLimit` if too many requests are waiting. Both are safe to retry.
-    pub async fn draw(&self, count: u16) -> Result<Vec<Timestamp>> {
+    pub async fn generate(&self, count: u16) -> Result<Vec<Timestamp>> {
         self.at_least(Generation::FIRST.number).await?;
-        let mut drawn = try_join_all((0..count).map(|_| self.next())).await?;
-        drawn.sort_unstable();
-        Ok(drawn)
+        let mut generated = try_join_all((0..count).map(|_| self.next())).await?;
+        generated.sort_unstable();
+        Ok(generated)
     }
 
     /// Returns a new timestamp. Fails if the servers have not been chosen, and does not trigger that choice.
@@ -115,7 +115,7 @@ impl ClusterTimestamps {
             // The servers of a generation that is being replaced do not reply, so retry in the next generation.
             tokio::select! {
                 biased;
-                drawn = timestamps.next() => return drawn,
+                generated = timestamps.next() => return generated,
                 _ = current.changed() => {}
             }
         }
@@ -126,9 +126,11 @@ impl ClusterTimestamps {
         if let Some(current) = self.current_from(generation) {
             return Ok(current);
         }
-        let choice = match (self.known()?, self.coordinator()) {
+        let choice = match (self.replicated_choice()?, self.coordinator()) {
             (Some(choice), _) => choice,
-            (None, Some(node)) => Choice::first(self.call(node, &Question::Servers, CHOICE_TIMEOUT).await?),
+            (None, Some(node)) => {
+                ServerChoice::first(self.call(node, &TimestampRequest::Servers, CHOICE_TIMEOUT).await?)
+            }
             (None, None) => self.choose(None).await?,
         };
         self.adopt(choice)
@@ -139,12 +141,15 @@ impl ClusterTimestamps {
     }
 
     /// Switches to a choice, unless this node already has it or a later one.
-    fn adopt(&self, Choice { generation, servers: Chosen { lanes, stores } }: Choice) -> Result<Arc<Timestamps>> {
+    fn adopt(
+        &self,
+        ServerChoice { generation, servers: ServerSet { lanes, stores } }: ServerChoice,
+    ) -> Result<Arc<Timestamps>> {
         let _opening = self.opening.lock();
         if let Some(current) = self.current_from(generation.number) {
             return Ok(current);
         }
-        let Place { store, transport, members, .. } = &self.place;
+        let TimestampContext { store, transport, members, .. } = &self.context;
         let store = (stores.get(&members.me().node) == Some(&self.store)).then_some(store);
         let timestamps = Timestamps::open(self.options, store, transport.clone(), members.clone(), lanes, generation)?;
         let timestamps = Arc::new(timestamps);
@@ -153,64 +158,64 @@ impl ClusterTimestamps {
     }
 
     /// Returns the choice in this node's replica of the cluster state.
-    fn known(&self) -> Result<Option<Choice>> {
-        Choice::read(|key| Ok(self.place.consensus.value(key)))
+    fn replicated_choice(&self) -> Result<Option<ServerChoice>> {
+        ServerChoice::read(|key| Ok(self.context.consensus.value(key)))
     }
 
     /// Returns the coordinator, if it is another node.
     fn coordinator(&self) -> Option<NodeId> {
-        match *self.place.coordination.role().borrow() {
-            Role::Follows { node, .. } => Some(node),
+        match *self.context.coordination.role().borrow() {
+            Role::Follower { node, .. } => Some(node),
             Role::Coordinator { .. } | Role::Vacant => None,
         }
     }
 
     /// Runs [`Chooser::choose`] to completion even if the caller is cancelled, so that two choices never overlap.
-    async fn choose(&self, replace: Option<u64>) -> Result<Choice> {
-        let gone = || Error::new(ErrorKind::AdminShutdown, "this node is shutting down");
-        let this = self.this.upgrade().ok_or_else(gone)?;
+    async fn choose(&self, replace: Option<u64>) -> Result<ServerChoice> {
+        let shutting_down = || Error::new(ErrorKind::AdminShutdown, "this node is shutting down");
+        let this = self.this.upgrade().ok_or_else(shutting_down)?;
         let choosing = tokio::spawn(async move {
             let _alone = this.choosing.lock().await;
-            Chooser { place: &this.place, nodes: &*this }.choose(replace).await
+            Chooser { context: &this.context, nodes: &*this }.choose(replace).await
         });
         choosing.await.map_err(|panic| Error::internal(panic.to_string()))?
     }
 
     /// Adopts the latest choice, and requests a new one if necessary.
     async fn check(&self) -> Result<()> {
-        let Place { consensus, coordination, .. } = &self.place;
-        let coordinates = coordination.holds().is_some();
-        let Some(choice) = self.known()? else {
-            if coordinates && consensus.voters().len() >= ENOUGH {
+        let TimestampContext { consensus, coordination, .. } = &self.context;
+        let is_coordinator = coordination.held_epoch().is_some();
+        let Some(choice) = self.replicated_choice()? else {
+            if is_coordinator && consensus.voters().len() >= MIN_FAULT_TOLERANT_SERVERS {
                 self.adopt(self.choose(None).await?)?;
             }
             return Ok(());
         };
-        let (generation, is_outdated) = (choice.generation.number, coordinates && choice.is_outdated(consensus));
+        let (generation, is_outdated) = (choice.generation.number, is_coordinator && choice.is_outdated(consensus));
         let current = self.adopt(choice)?;
         // A sealed server requests one too, in case the coordinator that sealed it failed before storing the next
         // choice.
         if is_outdated || (current.generation().number == generation && current.has_stopped_serving()) {
             match self.coordinator() {
-                Some(node) => self.call(node, &Question::Replace { generation }, CHOICE_TIMEOUT).await?,
+                Some(node) => self.call(node, &TimestampRequest::Replace { generation }, CHOICE_TIMEOUT).await?,
                 None => drop(self.adopt(self.choose(Some(generation)).await?)?),
             }
         }
         Ok(())
     }
 
-    async fn call<T: DeserializeOwned>(&self, node: NodeId, question: &Question, within: Duration) -> Result<T> {
-        let Place { members, transport, .. } = &self.place;
-        let (address, question) = (members.address(node)?, wire::encode(question)?);
-        wire::decode(&transport.ask(&address, Service::Timestamps, question, within).await?)
+    async fn call<T: DeserializeOwned>(&self, node: NodeId, message: &TimestampRequest, within: Duration) -> Result<T> {
+        let TimestampContext { members, transport, .. } = &self.context;
+        let (address, message) = (members.address(node)?, wire::encode(message)?);
+        wire::decode(&transport.call(&address, Service::Timestamps, message, within).await?)
     }
 }
 
-impl Nodes for ClusterTimestamps {
-    async fn ask<T: DeserializeOwned>(&self, node: NodeId, question: Question) -> Result<T> {
-        match node == self.place.members.me().node {
-            true => wire::decode(&self.answer(node, wire::encode(&question)?).await?),
-            false => self.call(node, &question, RPC_TIMEOUT).await,
+impl NodeCaller for ClusterTimestamps {
+    async fn call_node<T: DeserializeOwned>(&self, node: NodeId, message: TimestampRequest) -> Result<T> {
+        match node == self.context.members.me().node {
+            true => wire::decode(&self.handle_call(node, wire::encode(&message)?).await?),
+            false => self.call(node, &message, RPC_TIMEOUT).await,
         }
     }
 }
@@ -232,25 +237,25 @@ async fn follow(this: Weak<ClusterTimestamps>) {
 }
 
 #[dyn_async]
-impl Answerer for ClusterTimestamps {
-    async fn answer(&self, _from: NodeId, question: Bytes) -> Result<Bytes> {
+impl RpcHandler for ClusterTimestamps {
+    async fn handle_call(&self, _from: NodeId, message: Bytes) -> Result<Bytes> {
         let first = Generation::FIRST.number;
-        match wire::decode(&question)? {
-            Question::Tick { lanes, request } => self.at_least(first).await?.tick(first, &lanes, request).await,
-            Question::TickIn { generation, lanes, request } => {
+        match wire::decode(&message)? {
+            TimestampRequest::Tick { lanes, request } => self.at_least(first).await?.tick(first, &lanes, request).await,
+            TimestampRequest::TickIn { generation, lanes, request } => {
                 self.at_least(generation).await?.tick(generation, &lanes, request).await
             }
-            Question::Store => wire::encode(&self.store),
-            Question::Servers => match self.choose(None).await? {
-                Choice { generation: Generation::FIRST, servers } => wire::encode(&servers),
+            TimestampRequest::Store => wire::encode(&self.store),
+            TimestampRequest::Servers => match self.choose(None).await? {
+                ServerChoice { generation: Generation::FIRST, servers } => wire::encode(&servers),
                 _ => Err(Error::new(ErrorKind::SiteUnavailable, "the timestamp servers have changed")
                     .hint("Try again when this node has caught up with the cluster.")),
             },
-            Question::SupportsGenerations => wire::encode(&()),
-            Question::Seal { generation } => {
+            TimestampRequest::SupportsGenerations => wire::encode(&()),
+            TimestampRequest::Seal { generation } => {
                 wire::encode(&self.at_least(generation).await?.server_of(generation)?.seal().await?)
             }
-            Question::Replace { generation } => {
+            TimestampRequest::Replace { generation } => {
                 self.adopt(self.choose(Some(generation)).await?)?;
                 wire::encode(&())
             }

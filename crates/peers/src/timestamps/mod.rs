@@ -16,14 +16,14 @@ mod server;
 
 pub use atoll_protocol::timestamp::client::Options;
 pub(crate) use cluster::retire;
-pub use cluster::{ClusterTimestamps, Place};
+pub use cluster::{ClusterTimestamps, TimestampContext};
 
 use crate::membership::Members;
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
-use atoll_ports::transport::{Answerer, Service, Transport};
-use atoll_protocol::timestamp::{Reply, Request, ServerId, Servers};
+use atoll_ports::transport::{RpcHandler, Service, Transport};
+use atoll_protocol::timestamp::{Reply, Request, ServerCount, ServerId};
 use atoll_storage::Store;
 use bytes::Bytes;
 use client::Client;
@@ -47,7 +47,7 @@ impl Lanes {
         let mut nodes: Vec<NodeId> = founders.into_iter().collect();
         nodes.sort_unstable();
         nodes.dedup();
-        nodes.truncate(usize::from(Servers::MOST));
+        nodes.truncate(usize::from(ServerCount::MAX));
         if nodes.len().is_multiple_of(2) {
             nodes.pop();
         }
@@ -55,9 +55,9 @@ impl Lanes {
         lanes.servers().map(|_| lanes)
     }
 
-    fn servers(&self) -> Result<Servers> {
+    fn servers(&self) -> Result<ServerCount> {
         let number = u8::try_from(self.0.len()).unwrap_or(u8::MAX);
-        Servers::new(number).map_err(|error| Error::new(ErrorKind::InvalidParameterValue, error.to_string()))
+        ServerCount::new(number).map_err(|error| Error::new(ErrorKind::InvalidParameterValue, error.to_string()))
     }
 
     fn of(&self, node: NodeId) -> Option<ServerId> {
@@ -83,7 +83,7 @@ impl Generation {
 
 /// A request to [`Service::Timestamps`].
 #[derive(Serialize, Deserialize)]
-enum Question {
+enum TimestampRequest {
     /// A request to a server of the first generation. The response is a [`Reply`].
     Tick { lanes: Lanes, request: Request },
     /// Requests the random ID of the node's store.
@@ -104,7 +104,7 @@ enum Question {
 /// node, is greater.
 pub struct Timestamps {
     client: Arc<Client>,
-    way: Arc<Way>,
+    router: Arc<ServerRouter>,
 }
 
 impl Timestamps {
@@ -134,22 +134,23 @@ impl Timestamps {
         let (me, servers) = (members.me(), lanes.servers()?);
         let server = store.zip(lanes.of(me.node)).map(|(store, id)| Server::open(store, generation, &lanes, id));
         let server = server.transpose()?;
-        let way = Arc::new(Way { generation, lanes, server, transport, members, within: options.answer });
-        Ok(Timestamps { client: Client::begin(me, servers, options, way.clone()), way })
+        let router =
+            Arc::new(ServerRouter { generation, lanes, server, transport, members, timeout: options.request_timeout });
+        Ok(Timestamps { client: Client::begin(me, servers, options, router.clone()), router })
     }
 
     fn generation(&self) -> Generation {
-        self.way.generation
+        self.router.generation
     }
 
     /// Returns true if this node is one of the servers, but is sealed or has lost its store.
     fn has_stopped_serving(&self) -> bool {
-        let Way { lanes, members, server, .. } = &*self.way;
+        let ServerRouter { lanes, members, server, .. } = &*self.router;
         lanes.of(members.me().node).is_some() && server.as_ref().is_none_or(|server| server.is_sealed())
     }
 
     fn server_of(&self, generation: u64) -> Result<&Server> {
-        self.way.server.as_deref().filter(|_| generation == self.generation().number).ok_or_else(|| {
+        self.router.server.as_deref().filter(|_| generation == self.generation().number).ok_or_else(|| {
             Error::new(
                 ErrorKind::SiteUnavailable,
                 format!("this node is not a timestamp server of generation {generation}"),
@@ -169,20 +170,20 @@ impl Timestamps {
     /// Handles a request from a client whose set of servers is `lanes`.
     async fn tick(&self, generation: u64, lanes: &Lanes, request: Request) -> Result<Bytes> {
         let server = self.server_of(generation)?;
-        if *lanes != self.way.lanes {
-            let message = format!("the timestamp servers are {:?}, not {:?}", self.way.lanes.0, lanes.0);
+        if *lanes != self.router.lanes {
+            let message = format!("the timestamp servers are {:?}, not {:?}", self.router.lanes.0, lanes.0);
             return Err(Error::new(ErrorKind::CantChangeParameter, message)
                 .hint("All nodes of a cluster must use the same timestamp servers, in the same order."));
         }
-        wire::encode(&server.answer(request).await?)
+        wire::encode(&server.handle_request(request).await?)
     }
 }
 
 #[dyn_async]
-impl Answerer for Timestamps {
-    async fn answer(&self, _from: NodeId, question: Bytes) -> Result<Bytes> {
-        match wire::decode(&question)? {
-            Question::Tick { lanes, request } => self.tick(Generation::FIRST.number, &lanes, request).await,
+impl RpcHandler for Timestamps {
+    async fn handle_call(&self, _from: NodeId, message: Bytes) -> Result<Bytes> {
+        match wire::decode(&message)? {
+            TimestampRequest::Tick { lanes, request } => self.tick(Generation::FIRST.number, &lanes, request).await,
             _ => Err(Error::unsupported("choosing timestamp servers is not supported")),
         }
     }
@@ -190,33 +191,33 @@ impl Answerer for Timestamps {
 
 impl fmt::Debug for Timestamps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Timestamps").field("lanes", &self.way.lanes).finish_non_exhaustive()
+        f.debug_struct("Timestamps").field("lanes", &self.router.lanes).finish_non_exhaustive()
     }
 }
 
 /// Routes requests to the servers, one of which may be this node.
-struct Way {
+struct ServerRouter {
     generation: Generation,
     lanes: Lanes,
     server: Option<Arc<Server>>,
     transport: Arc<dyn Transport>,
     members: Arc<Members>,
-    within: Duration,
+    timeout: Duration,
 }
 
-impl Way {
-    async fn ask(&self, server: ServerId, request: Request) -> Result<Reply> {
+impl ServerRouter {
+    async fn call(&self, server: ServerId, request: Request) -> Result<Reply> {
         let node = self.lanes.node(server).ok_or_else(|| Error::internal("timestamp server does not exist"))?;
         if let Some(server) = self.server.as_ref().filter(|_| node == self.members.me().node) {
-            return server.answer(request).await;
+            return server.handle_request(request).await;
         }
         let address = self.members.address(node)?;
         let lanes = self.lanes.clone();
-        let question = wire::encode(&match self.generation {
-            Generation::FIRST => Question::Tick { lanes, request },
-            Generation { number, .. } => Question::TickIn { generation: number, lanes, request },
+        let message = wire::encode(&match self.generation {
+            Generation::FIRST => TimestampRequest::Tick { lanes, request },
+            Generation { number, .. } => TimestampRequest::TickIn { generation: number, lanes, request },
         })?;
-        wire::decode(&self.transport.ask(&address, Service::Timestamps, question, self.within).await?)
+        wire::decode(&self.transport.call(&address, Service::Timestamps, message, self.timeout).await?)
     }
 }
 
@@ -225,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_odd_number_of_the_founders_are_servers_in_the_order_of_their_ids() -> Result<()> {
+    fn chooses_odd_number_of_servers_in_id_order() -> Result<()> {
         let among = |nodes: &[u16]| Lanes::among(nodes.iter().copied().map(NodeId));
         assert_eq!(among(&[7, 3, 5])?, Lanes(vec![NodeId(3), NodeId(5), NodeId(7)]));
         assert_eq!(among(&[4, 2, 1, 3, 4])?, among(&[1, 2, 3])?);

@@ -23,11 +23,11 @@ use tokio::sync::oneshot;
 const PERSIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of waiting requests.
-const WAITING: usize = 4096;
+const MAX_WAITING_REQUESTS: usize = 4096;
 
 /// The persistent state of a server.
 #[derive(Serialize, Deserialize)]
-struct Kept {
+struct StoredLimit {
     lanes: Lanes,
     limit: u64,
 }
@@ -66,13 +66,13 @@ impl Server {
     pub(super) fn open(store: &Arc<Store>, generation: Generation, lanes: &Lanes, id: ServerId) -> Result<Arc<Server>> {
         let (records, servers) = (Records::open(store)?, lanes.servers()?);
         let is_sealed = records.read::<bool>(&seal_record(generation))?.is_some();
-        let limit = match records.read::<Kept>(&limit_record(generation))? {
-            Some(kept) if kept.lanes != *lanes => {
+        let limit = match records.read::<StoredLimit>(&limit_record(generation))? {
+            Some(stored) if stored.lanes != *lanes => {
                 let message =
-                    format!("this node belongs to the timestamp server set {:?}, not {:?}", kept.lanes.0, lanes.0);
+                    format!("this node belongs to the timestamp server set {:?}, not {:?}", stored.lanes.0, lanes.0);
                 return Err(Error::new(ErrorKind::CantChangeParameter, message));
             }
-            Some(kept) => kept.limit,
+            Some(stored) => stored.limit,
             None => servers.clock_at(generation.floor),
         };
         let alarm = Alarm::new();
@@ -86,8 +86,8 @@ impl Server {
             alarm,
             state: Mutex::new(State { machine, waiting: VecDeque::new() }),
         });
-        server.carry_out(effects);
-        Alarm::set(&server);
+        server.execute_effects(effects);
+        Alarm::spawn(&server);
         Ok(server)
     }
 
@@ -99,13 +99,13 @@ impl Server {
     pub(super) async fn seal(&self) -> Result<Timestamp> {
         self.is_sealed.store(true, Ordering::SeqCst);
         self.records.write(&seal_record(self.generation), &true).await?;
-        let Some(kept) = self.records.read::<Kept>(&limit_record(self.generation))? else {
+        let Some(stored) = self.records.read::<StoredLimit>(&limit_record(self.generation))? else {
             return Ok(self.generation.floor);
         };
-        Ok(self.lanes.servers()?.timestamp(ServerId(0), kept.limit + 1))
+        Ok(self.lanes.servers()?.timestamp(ServerId(0), stored.limit + 1))
     }
 
-    pub(super) async fn answer(&self, request: Request) -> Result<Reply> {
+    pub(super) async fn handle_request(&self, request: Request) -> Result<Reply> {
         let reply = self.advance(request).await?;
         // Check this last, so that any reply that passes is below a limit that was stored before `seal` reads it.
         if self.is_sealed() {
@@ -119,8 +119,9 @@ impl Server {
         {
             let mut state = self.state.lock();
             state.waiting.retain(|(_, request)| !request.is_closed());
-            if state.waiting.len() >= WAITING {
-                let message = format!("too many timestamp requests ({WAITING}) are waiting for this node's disk");
+            if state.waiting.len() >= MAX_WAITING_REQUESTS {
+                let message =
+                    format!("too many timestamp requests ({MAX_WAITING_REQUESTS}) are waiting for this node's disk");
                 return Err(Error::new(ErrorKind::ProgramLimit, message));
             }
             state.waiting.push_back((request.session, sender));
@@ -141,15 +142,15 @@ impl Server {
             state.machine.step(self.alarm.now(), input)
         };
         self.alarm.reset();
-        self.carry_out(effects);
+        self.execute_effects(effects);
     }
 
-    fn carry_out(&self, effects: Vec<Effect>) {
+    fn execute_effects(&self, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
                 Effect::Reply(reply) => self.reply(reply.session, Ok(reply)),
                 Effect::Persist(limit) => drop(tokio::spawn(persist(self.this.clone(), limit))),
-                Effect::Refuse(session, error) => {
+                Effect::Reject(session, error) => {
                     tracing::error!(%session, %error, "rejected a timestamp request");
                     self.reply(session, Err(error));
                 }
@@ -169,8 +170,8 @@ impl Server {
 
 async fn persist(server: Weak<Server>, limit: u64) {
     let Some(server) = server.upgrade() else { return };
-    let kept = Kept { lanes: server.lanes.clone(), limit };
-    let written = server.records.write(&limit_record(server.generation), &kept).await;
+    let stored = StoredLimit { lanes: server.lanes.clone(), limit };
+    let written = server.records.write(&limit_record(server.generation), &stored).await;
     server.step(match written {
         Ok(()) => Input::Persisted(limit),
         Err(error) => {

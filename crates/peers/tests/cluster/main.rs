@@ -16,11 +16,11 @@ use std::time::{Duration, Instant};
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 /// Waits until `condition` is true.
-fn eventually(what: &str, mut is_so: impl FnMut() -> bool) -> TestResult {
+fn eventually(description: &str, mut condition: impl FnMut() -> bool) -> TestResult {
     let began = Instant::now();
-    while !is_so() {
+    while !condition() {
         if began.elapsed() > Duration::from_secs(30) {
-            return Err(format!("timed out after {:?} waiting until {what}", began.elapsed()).into());
+            return Err(format!("timed out after {:?} waiting until {description}", began.elapsed()).into());
         }
         std::thread::sleep(Duration::from_millis(2));
     }

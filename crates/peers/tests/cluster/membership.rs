@@ -13,8 +13,9 @@ fn view(at: &Process, node: u16) -> Option<View> {
 }
 
 /// Returns true if every node in `at` has the given state for the incarnation.
-fn all_see<'a>(at: impl IntoIterator<Item = &'a Process>, who: Incarnation, state: State) -> bool {
-    at.into_iter().all(|at| view(at, who.node.0).is_some_and(|view| (view.state, view.run) == (state, who.run)))
+fn all_see<'a>(at: impl IntoIterator<Item = &'a Process>, incarnation: Incarnation, state: State) -> bool {
+    at.into_iter()
+        .all(|at| view(at, incarnation.node.0).is_some_and(|view| (view.state, view.run) == (state, incarnation.run)))
 }
 
 fn all_see_all(nodes: &[Process]) -> bool {
@@ -22,7 +23,7 @@ fn all_see_all(nodes: &[Process]) -> bool {
 }
 
 #[test]
-fn nodes_find_each_other_and_notice_who_is_killed_and_who_is_back() -> TestResult {
+fn detects_killed_and_restarted_nodes() -> TestResult {
     let (network, dir) = (Network::default(), tempfile::tempdir()?);
     let mut nodes = vec![];
     for node in 1..=3 {
@@ -41,7 +42,7 @@ fn nodes_find_each_other_and_notice_who_is_killed_and_who_is_back() -> TestResul
 }
 
 #[test]
-fn a_node_that_is_cut_off_is_down_until_it_is_heard_again() -> TestResult {
+fn partitioned_node_is_down_until_reachable_again() -> TestResult {
     let (network, dir) = (Network::default(), tempfile::tempdir()?);
     let nodes = [1, 2, 3].map(|node| Process::start(&network, node, dir.path()));
     let nodes = nodes.into_iter().collect::<Result<Vec<_>, _>>()?;
@@ -65,7 +66,7 @@ fn a_node_that_is_cut_off_is_down_until_it_is_heard_again() -> TestResult {
 }
 
 #[test]
-fn who_leaves_has_left_and_may_join_again() -> TestResult {
+fn node_can_leave_and_rejoin() -> TestResult {
     let (network, dir) = (Network::default(), tempfile::tempdir()?);
     let one = Process::start(&network, 1, dir.path())?;
     let two = Process::start(&network, 2, dir.path())?;
@@ -73,9 +74,9 @@ fn who_leaves_has_left_and_may_join_again() -> TestResult {
     eventually("both nodes have discovered each other", || {
         all_see([&one], first, State::Alive) && all_see([&two], one.members.me(), State::Alive)
     })?;
-    assert!(!two.members.is_over());
+    assert!(!two.members.is_terminated());
     two.handle().block_on(two.members.leave());
-    assert!(two.members.is_over());
+    assert!(two.members.is_terminated());
     eventually("node 2 has left", || all_see([&one], first, State::Left))?;
     drop(two);
     let two = Process::start(&network, 2, dir.path())?;
@@ -83,15 +84,15 @@ fn who_leaves_has_left_and_may_join_again() -> TestResult {
 }
 
 #[test]
-fn a_node_of_another_cluster_stays_outside() -> TestResult {
+fn rejects_node_of_another_cluster() -> TestResult {
     let (network, dir) = (Network::default(), tempfile::tempdir()?);
     let one = Process::start(&network, 1, dir.path())?;
     let two = Process::start(&network, 2, dir.path())?;
-    let stranger = Process::start_in(ClusterId(8), &network, 3, dir.path())?;
+    let foreign_node = Process::start_in(ClusterId(8), &network, 3, dir.path())?;
     eventually("nodes 1 and 2 have discovered each other", || all_see([&one, &two], two.members.me(), State::Alive))?;
     // Check for the duration of several heartbeats.
     for _ in 0..100 {
-        assert_eq!((view(&one, 3), stranger.members.views().len()), (None, 1));
+        assert_eq!((view(&one, 3), foreign_node.members.views().len()), (None, 1));
         std::thread::sleep(Duration::from_millis(10));
     }
     Ok(())

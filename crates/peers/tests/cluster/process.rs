@@ -3,8 +3,8 @@
 use atoll_adapters::transport::memory::Network;
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, NodeId};
-use atoll_peers::membership::{Identity, Members, Run};
-use atoll_ports::transport::{Answerer, Answerers, Service, Transport};
+use atoll_peers::membership::{Identity, IncarnationRecord, Members};
+use atoll_ports::transport::{RpcHandler, RpcHandlers, Service, Transport};
 use atoll_protocol::membership::Options;
 use atoll_storage::{Store, StoreOptions};
 use bytes::Bytes;
@@ -22,7 +22,7 @@ pub struct Process {
     pub members: Arc<Members>,
     pub transport: Arc<dyn Transport>,
     pub store: Arc<Store>,
-    answerers: Answerers,
+    handlers: RpcHandlers,
     runtime: Option<Runtime>,
 }
 
@@ -41,9 +41,9 @@ impl Process {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|error| Error::internal(error.to_string()))?;
         let store = Arc::new(Store::open(dir.join(node.to_string()), StoreOptions::default())?);
-        let run = runtime.block_on(Run::begin(&store))?;
+        let run = runtime.block_on(IncarnationRecord::begin(&store))?;
         let identity = Identity { cluster, node: NodeId(node), run, address: address(node) };
-        let transport = network.of(NodeId(node), &address(node));
+        let transport = network.transport(NodeId(node), &address(node));
         let options = Options::new(Duration::from_millis(250), Duration::from_secs(1));
         let options = options.map_err(|error| Error::internal(error.to_string()))?;
         let members = {
@@ -56,18 +56,18 @@ impl Process {
             members: members.clone(),
             transport,
             store,
-            answerers: Answerers::default(),
+            handlers: RpcHandlers::default(),
             runtime: Some(runtime),
         };
-        process.answers(Service::Membership, members);
+        process.register_handler(Service::Membership, members);
         Ok(process)
     }
 
     /// Registers the handler for a service.
-    pub fn answers(&mut self, service: Service, answerer: Arc<dyn Answerer>) {
-        let inside = Inside { process: self.handle(), answerer };
-        self.answerers = std::mem::take(&mut self.answerers).with(service, Arc::new(inside));
-        self.network.listen(&address(self.node.0), self.answerers.clone());
+    pub fn register_handler(&mut self, service: Service, handler: Arc<dyn RpcHandler>) {
+        let inside = RuntimeBoundHandler { process: self.handle(), handler };
+        self.handlers = std::mem::take(&mut self.handlers).with(service, Arc::new(inside));
+        self.network.listen(&address(self.node.0), self.handlers.clone());
     }
 
     pub fn handle(&self) -> Handle {
@@ -75,15 +75,15 @@ impl Process {
     }
 
     /// Pauses the process until the returned sender is dropped.
-    pub fn stop(&self) -> Result<mpsc::Sender<()>, mpsc::RecvError> {
-        let (go_on, stopped) = mpsc::channel::<()>();
+    pub fn pause(&self) -> Result<mpsc::Sender<()>, mpsc::RecvError> {
+        let (resume, stopped) = mpsc::channel::<()>();
         let (sender, is_stopped) = mpsc::channel();
         self.handle().spawn(async move {
             let _ = sender.send(());
             let _ = stopped.recv();
         });
         is_stopped.recv()?;
-        Ok(go_on)
+        Ok(resume)
     }
 }
 
@@ -98,16 +98,16 @@ impl Drop for Process {
 }
 
 /// Runs a handler on the node's own runtime, which may be paused.
-struct Inside {
+struct RuntimeBoundHandler {
     process: Handle,
-    answerer: Arc<dyn Answerer>,
+    handler: Arc<dyn RpcHandler>,
 }
 
 #[dyn_async]
-impl Answerer for Inside {
-    async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes, Error> {
-        let answerer = self.answerer.clone();
-        let answer = self.process.spawn(async move { answerer.answer(from, question).await });
+impl RpcHandler for RuntimeBoundHandler {
+    async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes, Error> {
+        let handler = self.handler.clone();
+        let answer = self.process.spawn(async move { handler.handle_call(from, request).await });
         answer.await.unwrap_or_else(|_| Err(Error::internal("the process has exited")))
     }
 }

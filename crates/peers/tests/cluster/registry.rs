@@ -55,7 +55,7 @@ impl Replica {
         let at = self.applied.load(Ordering::Relaxed);
         let Some(proposal) = self.log.0.lock().get(at).copied() else { return false };
         self.applied.store(at + 1, Ordering::Relaxed);
-        self.register.send_if_modified(|register| Register::change(register, &proposal));
+        self.register.send_if_modified(|register| Register::compare_and_set(register, &proposal));
         true
     }
 }

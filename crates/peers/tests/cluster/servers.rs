@@ -6,7 +6,7 @@ use atoll_adapters::transport::memory::Network;
 use atoll_model::{NodeId, Result, Timestamp};
 use atoll_peers::consensus::{self, Consensus};
 use atoll_peers::coordinator::{self, Coordination};
-use atoll_peers::timestamps::{ClusterTimestamps, Options, Place};
+use atoll_peers::timestamps::{ClusterTimestamps, Options, TimestampContext};
 use atoll_ports::transport::Service;
 use std::path::Path;
 use std::sync::Arc;
@@ -28,11 +28,11 @@ fn start(network: &Network, id: u16, dir: &Path) -> Result<Node> {
         ..consensus::Options::new(NodeId(id), address(id))
     };
     let consensus = handle.block_on(Consensus::open(options, store.clone(), transport.clone()))?;
-    process.answers(Service::Consensus, consensus.clone());
+    process.register_handler(Service::Consensus, consensus.clone());
     handle.block_on(async {
         match (consensus.cluster(), id) {
             (Some(_), _) => Ok(()),
-            (None, 1) => consensus.found(CLUSTER, vec![]).await,
+            (None, 1) => consensus.create_cluster(CLUSTER, vec![]).await,
             (None, _) => {
                 let others: Vec<String> = (1..=3).filter(|other| *other != id).map(address).collect();
                 consensus.join(&others).await.map(drop)
@@ -45,26 +45,26 @@ fn start(network: &Network, id: u16, dir: &Path) -> Result<Node> {
         let options = coordinator::Options { lease: Duration::from_millis(600), ..coordinator::Options::default() };
         Coordination::begin(options, consensus.clone(), members.clone())
     };
-    let place = Place { store, transport, consensus: consensus.clone(), members, coordination };
+    let place = TimestampContext { store, transport, consensus: consensus.clone(), members, coordination };
     let options = Options { timeout: Duration::from_secs(1), ..Options::default() };
     let timestamps = handle.block_on(ClusterTimestamps::begin(options, place))?;
-    process.answers(Service::Timestamps, timestamps.clone());
+    process.register_handler(Service::Timestamps, timestamps.clone());
     Ok(Node { consensus, timestamps, process })
 }
 
 impl Node {
-    fn draw(&self, count: u16) -> Result<Vec<Timestamp>> {
-        self.process.handle().block_on(self.timestamps.draw(count))
+    fn generate(&self, count: u16) -> Result<Vec<Timestamp>> {
+        self.process.handle().block_on(self.timestamps.generate(count))
     }
 
     /// Retries until the node gets timestamps.
-    fn draws(&self, what: &str) -> Result<Vec<Timestamp>, Box<dyn std::error::Error>> {
-        let mut drawn = vec![];
-        eventually(what, || {
-            drawn = self.draw(3).unwrap_or_default();
-            !drawn.is_empty()
+    fn wait_for_timestamps(&self, description: &str) -> Result<Vec<Timestamp>, Box<dyn std::error::Error>> {
+        let mut issued = vec![];
+        eventually(description, || {
+            issued = self.generate(3).unwrap_or_default();
+            !issued.is_empty()
         })?;
-        Ok(drawn)
+        Ok(issued)
     }
 
     /// Waits until this node's replica has a different choice of servers than `before`.
@@ -76,62 +76,62 @@ impl Node {
 }
 
 #[test]
-fn servers_that_lose_their_disks_one_after_the_other_serve_again() -> TestResult {
+fn survives_loss_of_server_disks_one_by_one() -> TestResult {
     let (network, dir, lost) = (Network::default(), tempfile::tempdir()?, tempfile::tempdir()?);
     let one = start(&network, 1, dir.path())?;
     let two = start(&network, 2, dir.path())?;
     let three = start(&network, 3, dir.path())?;
-    let mut drawn = three.draws("a cluster of three issues timestamps")?;
+    let mut issued = three.wait_for_timestamps("a cluster of three issues timestamps")?;
     drop(one);
-    drawn.extend(two.draws("two servers issue timestamps")?);
+    issued.extend(two.wait_for_timestamps("two servers issue timestamps")?);
     let one = start(&network, 1, dir.path())?;
-    drawn.extend(one.draws("the restarted node gets timestamps")?);
+    issued.extend(one.wait_for_timestamps("the restarted node gets timestamps")?);
 
     drop(three);
     let three = start(&network, 3, lost.path())?;
-    drawn.extend(three.draws("the node with a new disk gets timestamps")?);
+    issued.extend(three.wait_for_timestamps("the node with a new disk gets timestamps")?);
     let second = one.wait_for_other_servers(None)?;
-    drawn.extend(two.draws("the second generation issues timestamps")?);
+    issued.extend(two.wait_for_timestamps("the second generation issues timestamps")?);
     drop(two);
-    drawn.extend(one.draws("the node with the new disk acts as a server")?);
+    issued.extend(one.wait_for_timestamps("the node with the new disk acts as a server")?);
     let two = start(&network, 2, lost.path())?;
     two.wait_for_other_servers(None)?;
     one.wait_for_other_servers(Some(&second))?;
     drop(one);
-    drawn.extend(two.draws("the two nodes with new disks issue timestamps")?);
-    assert!(drawn.is_sorted_by(|a, b| a < b), "{drawn:?}");
-    assert!(drawn.iter().all(|drawn| drawn.0 < 1 << 32), "no generation should have skipped ahead: {drawn:?}");
+    issued.extend(two.wait_for_timestamps("the two nodes with new disks issue timestamps")?);
+    assert!(issued.is_sorted_by(|a, b| a < b), "{issued:?}");
+    assert!(issued.iter().all(|issued| issued.0 < 1 << 32), "no generation should have skipped ahead: {issued:?}");
     Ok(())
 }
 
 #[test]
-fn a_cluster_that_grows_to_three_nodes_can_spare_its_first_server() -> TestResult {
+fn tolerates_loss_of_first_server_after_growing_to_three_nodes() -> TestResult {
     let (network, dir) = (Network::default(), tempfile::tempdir()?);
     let one = start(&network, 1, dir.path())?;
-    let mut drawn = one.draws("a single node issues timestamps")?;
+    let mut issued = one.wait_for_timestamps("a single node issues timestamps")?;
     let others = [start(&network, 2, dir.path())?, start(&network, 3, dir.path())?];
     for other in &others {
-        drawn.extend(other.draws("the new nodes get timestamps")?);
-        drawn.extend(one.draws("the first node gets timestamps")?);
+        issued.extend(other.wait_for_timestamps("the new nodes get timestamps")?);
+        issued.extend(one.wait_for_timestamps("the first node gets timestamps")?);
     }
     others[0].wait_for_other_servers(None)?;
     drop(one);
-    drawn.extend(others[0].draws("the remaining nodes issue timestamps")?);
-    assert!(drawn.is_sorted_by(|a, b| a < b), "{drawn:?}");
+    issued.extend(others[0].wait_for_timestamps("the remaining nodes issue timestamps")?);
+    assert!(issued.is_sorted_by(|a, b| a < b), "{issued:?}");
     Ok(())
 }
 
 #[test]
-fn timestamps_go_on_after_the_only_server_is_removed() -> TestResult {
+fn timestamps_continue_after_the_only_server_is_removed() -> TestResult {
     let (network, dir) = (Network::default(), tempfile::tempdir()?);
     let one = start(&network, 1, dir.path())?;
-    let mut drawn = one.draws("a single node issues timestamps")?;
+    let mut issued = one.wait_for_timestamps("a single node issues timestamps")?;
     let two = start(&network, 2, dir.path())?;
-    drawn.extend(two.draws("the second node gets timestamps")?);
+    issued.extend(two.wait_for_timestamps("the second node gets timestamps")?);
     two.process.handle().block_on(two.consensus.remove(NodeId(1)))?;
     eventually("the first node is removed", || two.consensus.members().len() == 1)?;
     drop(one);
-    drawn.extend(two.draws("the second node issues timestamps")?);
-    assert!(drawn.is_sorted_by(|a, b| a < b), "{drawn:?}");
+    issued.extend(two.wait_for_timestamps("the second node issues timestamps")?);
+    assert!(issued.is_sorted_by(|a, b| a < b), "{issued:?}");
     Ok(())
 }

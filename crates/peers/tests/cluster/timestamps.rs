@@ -21,7 +21,7 @@ struct Node {
 fn start(network: &Network, node: u16, dir: &Path) -> Result<Node> {
     let mut process = Process::start(network, node, dir)?;
     let timestamps = begin(&process, &[1, 2, 3], Duration::from_secs(20))?;
-    process.answers(Service::Timestamps, timestamps.clone());
+    process.register_handler(Service::Timestamps, timestamps.clone());
     Ok(Node { timestamps, process })
 }
 
@@ -36,85 +36,86 @@ fn begin(process: &Process, servers: &[u16], timeout: Duration) -> Result<Arc<Ti
 
 /// The timestamps that all nodes have received.
 #[derive(Default)]
-struct Drawn {
+struct IssuedTimestamps {
     all: Mutex<BTreeSet<Timestamp>>,
     /// The highest timestamp that any node has received.
     highest: AtomicU64,
-    wrong: Mutex<Vec<String>>,
-    over: AtomicBool,
+    violations: Mutex<Vec<String>>,
+    stopped: AtomicBool,
 }
 
-impl Drawn {
-    async fn draw(&self, timestamps: &Timestamps) -> Result<()> {
+impl IssuedTimestamps {
+    async fn request_and_check(&self, timestamps: &Timestamps) -> Result<()> {
         let before = self.highest.load(Ordering::SeqCst);
-        let drawn = timestamps.next().await?;
-        self.highest.fetch_max(drawn.0, Ordering::SeqCst);
-        if drawn.0 <= before {
-            self.wrong.lock().push(format!("{drawn} was issued after {before} was received"));
+        let issued = timestamps.next().await?;
+        self.highest.fetch_max(issued.0, Ordering::SeqCst);
+        if issued.0 <= before {
+            self.violations.lock().push(format!("{issued} was issued after {before} was received"));
         }
-        if !self.all.lock().insert(drawn) {
-            self.wrong.lock().push(format!("{drawn} was issued twice"));
+        if !self.all.lock().insert(issued) {
+            self.violations.lock().push(format!("{issued} was issued twice"));
         }
         Ok(())
     }
 }
 
 #[test]
-fn timestamps_are_unique_and_in_order_while_servers_go_down_and_come_back() -> TestResult {
+fn timestamps_are_unique_and_ordered_across_server_restarts() -> TestResult {
     let (network, dir) = (Network::default(), tempfile::tempdir()?);
-    let drawn = Arc::new(Drawn::default());
-    let draws: BTreeMap<u16, Arc<AtomicUsize>> = (1..=4).map(|node| (node, Arc::default())).collect();
+    let issued = Arc::new(IssuedTimestamps::default());
+    let counts: BTreeMap<u16, Arc<AtomicUsize>> = (1..=4).map(|node| (node, Arc::default())).collect();
     let start = |id: u16| -> Result<Node> {
         let node = start(&network, id, dir.path())?;
         for _ in 0..2 {
-            let (drawn, count, timestamps) = (drawn.clone(), draws[&id].clone(), node.timestamps.clone());
+            let (issued, count, timestamps) = (issued.clone(), counts[&id].clone(), node.timestamps.clone());
             node.process.handle().spawn(async move {
-                while !drawn.over.load(Ordering::Relaxed) {
-                    count.fetch_add(usize::from(drawn.draw(&timestamps).await.is_ok()), Ordering::Relaxed);
+                while !issued.stopped.load(Ordering::Relaxed) {
+                    count
+                        .fetch_add(usize::from(issued.request_and_check(&timestamps).await.is_ok()), Ordering::Relaxed);
                 }
             });
         }
         Ok(node)
     };
-    let all_draw = |what: &str, nodes: &BTreeMap<u16, Node>| {
-        let count = |id: &u16| draws[id].load(Ordering::Relaxed);
+    let wait_for_progress = |description: &str, nodes: &BTreeMap<u16, Node>| {
+        let count = |id: &u16| counts[id].load(Ordering::Relaxed);
         let wanted: Vec<(&u16, usize)> = nodes.keys().map(|id| (id, count(id) + 20)).collect();
-        eventually(what, || wanted.iter().all(|(id, wanted)| count(id) >= *wanted))
+        eventually(description, || wanted.iter().all(|(id, wanted)| count(id) >= *wanted))
     };
     let mut nodes = BTreeMap::new();
     for id in 1..=4 {
         nodes.insert(id, start(id)?);
     }
-    all_draw("all nodes get timestamps, including node 4, which is not a server", &nodes)?;
+    wait_for_progress("all nodes get timestamps, including node 4, which is not a server", &nodes)?;
     for down in 1..=3 {
         nodes.remove(&down);
-        all_draw("two servers issue timestamps", &nodes)?;
+        wait_for_progress("two servers issue timestamps", &nodes)?;
         nodes.insert(down, start(down)?);
-        all_draw("all nodes get timestamps again", &nodes)?;
+        wait_for_progress("all nodes get timestamps again", &nodes)?;
     }
-    drawn.over.store(true, Ordering::Relaxed);
-    assert_eq!(*drawn.wrong.lock(), Vec::<String>::new());
+    issued.stopped.store(true, Ordering::Relaxed);
+    assert_eq!(*issued.violations.lock(), Vec::<String>::new());
     Ok(())
 }
 
 #[test]
-fn a_server_goes_on_above_what_it_has_handed_out() -> TestResult {
+fn restarted_server_continues_above_issued_timestamps() -> TestResult {
     let (network, dir) = (Network::default(), tempfile::tempdir()?);
-    let mut drawn = vec![];
+    let mut issued = vec![];
     for _ in 0..3 {
         let process = Process::start(&network, 1, dir.path())?;
         // The node is the only server, so it cannot recover its clock from a peer.
         let timestamps = begin(&process, &[1], Duration::from_secs(20))?;
         for _ in 0..3 {
-            drawn.push(process.handle().block_on(timestamps.next())?);
+            issued.push(process.handle().block_on(timestamps.next())?);
         }
     }
-    assert!(drawn.is_sorted_by(|a, b| a < b), "{drawn:?}");
+    assert!(issued.is_sorted_by(|a, b| a < b), "{issued:?}");
     Ok(())
 }
 
 #[test]
-fn the_servers_of_a_cluster_are_fixed() -> TestResult {
+fn rejects_different_server_set() -> TestResult {
     let (network, dir) = (Network::default(), tempfile::tempdir()?);
     let nodes = [1, 2].map(|node| start(&network, node, dir.path()));
     let [one, _two] = &nodes.into_iter().collect::<Result<Vec<_>>>()?[..] else {
@@ -126,8 +127,8 @@ fn the_servers_of_a_cluster_are_fixed() -> TestResult {
     assert_eq!(other.map(drop), Err(ErrorKind::CantChangeParameter));
 
     let four = Process::start(&network, 4, dir.path())?;
-    let misled = begin(&four, &[2], Duration::from_millis(300))?;
-    let refused = four.handle().block_on(misled.next()).map_err(|error| error.kind());
+    let misconfigured = begin(&four, &[2], Duration::from_millis(300))?;
+    let refused = four.handle().block_on(misconfigured.next()).map_err(|error| error.kind());
     assert_eq!(refused, Err(ErrorKind::SiteUnavailable));
     Ok(())
 }

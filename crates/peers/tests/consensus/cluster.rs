@@ -4,7 +4,7 @@ use atoll_adapters::transport::memory::Network;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
 use atoll_peers::consensus::{Consensus, Options, Registry};
 use atoll_ports::site::{Branch, BranchOptions, Site};
-use atoll_ports::transport::{Answerers, Service};
+use atoll_ports::transport::{RpcHandlers, Service};
 use atoll_protocol::Incarnation;
 use atoll_protocol::election::holder::{Proposal, Register};
 use atoll_storage::{Store, StoreOptions};
@@ -20,10 +20,10 @@ pub type TestResult = Result<(), Box<dyn std::error::Error>>;
 pub const CLUSTER: ClusterId = ClusterId(77);
 
 /// Timeout for any wait, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Number of log entries between snapshots.
-pub const SNAPSHOT: u64 = 50;
+pub const SNAPSHOT_INTERVAL: u64 = 50;
 
 #[derive(Default)]
 pub struct Cluster {
@@ -40,7 +40,7 @@ impl Cluster {
     /// Creates a cluster of voters with the IDs 1 to `nodes`.
     pub async fn of(nodes: u16) -> Result<Cluster> {
         let mut cluster = Cluster::default();
-        cluster.start(1).await?.found(CLUSTER, vec![(b"first".to_vec(), b"value".to_vec())]).await?;
+        cluster.start(1).await?.create_cluster(CLUSTER, vec![(b"first".to_vec(), b"value".to_vec())]).await?;
         for node in 2..=nodes {
             cluster.start(node).await?.join(&[address(1)]).await?;
         }
@@ -53,7 +53,7 @@ impl Cluster {
     }
 
     /// Starts a new node that has the same ID as an existing one.
-    pub async fn stranger(&mut self, id: u16) -> Result<Arc<Consensus>> {
+    pub async fn start_duplicate(&mut self, id: u16) -> Result<Arc<Consensus>> {
         self.start_as(100 + id, id).await
     }
 
@@ -72,12 +72,12 @@ impl Cluster {
         let options = Options {
             heartbeat: Duration::from_millis(100),
             election: (Duration::from_millis(300), Duration::from_millis(600)),
-            snapshot_every: SNAPSHOT,
+            snapshot_every: SNAPSHOT_INTERVAL,
             ..Options::new(NodeId(id), address(node))
         };
-        let transport = self.network.of(NodeId(id), &address(node));
+        let transport = self.network.transport(NodeId(id), &address(node));
         let consensus = Consensus::open(options, store.clone(), transport).await?;
-        self.network.listen(&address(node), Answerers::default().with(Service::Consensus, consensus.clone()));
+        self.network.listen(&address(node), RpcHandlers::default().with(Service::Consensus, consensus.clone()));
         self.up.insert(node, (consensus.clone(), store));
         Ok(consensus)
     }
@@ -87,7 +87,7 @@ impl Cluster {
         self.network.kill(&address(node));
         if let Some((consensus, store)) = self.up.remove(&node) {
             consensus.close().await;
-            unblocked(move || store.close()).await?;
+            run_blocking(move || store.close()).await?;
         }
         Ok(())
     }
@@ -117,15 +117,15 @@ impl Cluster {
     pub async fn coordinate(&self, node: u16) -> Result<Arc<dyn Site>> {
         let consensus = self.node(node);
         loop {
-            consensus.caught_up().await?;
+            consensus.wait_until_caught_up().await?;
             let expected = *consensus.register().borrow();
             let epoch = expected.map_or(1, |register| register.epoch + 1);
             let holder = Incarnation { node: NodeId(node), run: 1 };
             let value = Register { epoch, holder, renewal: 0, proposed_by: holder };
             consensus.propose(Proposal { expected, value }).await?;
-            consensus.caught_up().await?;
+            consensus.wait_until_caught_up().await?;
             if *consensus.register().borrow() == Some(value) {
-                return Ok(consensus.home(epoch, Consensus::draw_run()));
+                return Ok(consensus.metadata_site(epoch, Consensus::generate_run_id()));
             }
         }
     }
@@ -141,10 +141,10 @@ impl Cluster {
 
 /// Opens a store, retrying while its previous owner still holds the lock.
 async fn open(dir: PathBuf) -> Result<Arc<Store>> {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + WAIT_TIMEOUT;
     loop {
         let dir = dir.clone();
-        match unblocked(move || Store::open(dir, StoreOptions::default())).await {
+        match run_blocking(move || Store::open(dir, StoreOptions::default())).await {
             Err(error) if error.kind() == ErrorKind::CannotConnectNow && Instant::now() < until => {}
             opened => return opened.map(Arc::new),
         }
@@ -152,34 +152,34 @@ async fn open(dir: PathBuf) -> Result<Arc<Store>> {
 }
 
 /// Runs blocking file I/O on another thread, so that it does not stall the other nodes.
-async fn unblocked<T: Send + 'static>(act: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+async fn run_blocking<T: Send + 'static>(act: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(act).await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))
 }
 
 /// Waits until `condition` is true.
-pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) -> Result<()> {
-    let until = Instant::now() + PATIENCE;
-    while !holds() {
+pub async fn eventually(description: &str, mut condition: impl FnMut() -> bool) -> Result<()> {
+    let until = Instant::now() + WAIT_TIMEOUT;
+    while !condition() {
         if Instant::now() > until {
-            return Err(Error::new(ErrorKind::Internal, format!("timed out waiting until {what}")));
+            return Err(Error::new(ErrorKind::Internal, format!("timed out waiting until {description}")));
         }
         sleep(Duration::from_millis(10)).await;
     }
     Ok(())
 }
 
-pub async fn begin(home: &Arc<dyn Site>) -> Result<Arc<dyn Branch>> {
-    home.begin(BranchOptions::default()).await
+pub async fn begin(metadata: &Arc<dyn Site>) -> Result<Arc<dyn Branch>> {
+    metadata.begin(BranchOptions::default()).await
 }
 
-pub async fn put(home: &Arc<dyn Site>, key: &str, value: &str) -> Result<()> {
-    let branch = begin(home).await?;
+pub async fn put(metadata: &Arc<dyn Site>, key: &str, value: &str) -> Result<()> {
+    let branch = begin(metadata).await?;
     meta(&branch).put(key.as_bytes(), Some(value.as_bytes().to_vec()));
     branch.commit().await.map(|_| ())
 }
 
-pub async fn get(home: &Arc<dyn Site>, key: &str) -> Result<Option<String>> {
-    let value = meta(&begin(home).await?).get(key.as_bytes())?;
+pub async fn get(metadata: &Arc<dyn Site>, key: &str) -> Result<Option<String>> {
+    let value = meta(&begin(metadata).await?).get(key.as_bytes())?;
     Ok(value.map(|value| String::from_utf8_lossy(&value).into_owned()))
 }
 

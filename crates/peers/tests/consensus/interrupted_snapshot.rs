@@ -6,7 +6,7 @@ use atoll_adapters::transport::memory::Network;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
 use atoll_peers::consensus::{Consensus, Options, Registry as _};
 use atoll_ports::site::{BranchOptions, Site};
-use atoll_ports::transport::{Answerers, Service};
+use atoll_ports::transport::{RpcHandlers, Service};
 use atoll_protocol::Incarnation;
 use atoll_protocol::election::holder::{Proposal, Register};
 use atoll_storage::{Store, StoreOptions};
@@ -20,10 +20,10 @@ use tempfile::TempDir;
 type TestResult = std::result::Result<(), Box<dyn std::error::Error>>;
 
 /// Number of log entries between snapshots.
-const SNAPSHOT: u64 = 20;
+const SNAPSHOT_INTERVAL: u64 = 20;
 
 /// The trailer of every commit in the journal.
-const END: &[u8] = b"FJL\x03";
+const COMMIT_TRAILER: &[u8] = b"FJL\x03";
 
 struct Node {
     consensus: Arc<Consensus>,
@@ -40,7 +40,7 @@ async fn open(dir: &Path) -> Result<Arc<Store>> {
     loop {
         let dir = dir.to_owned();
         let options = StoreOptions { disk_reserve: 0, ..StoreOptions::default() };
-        match unblocked(move || Store::open(dir, options)).await {
+        match run_blocking(move || Store::open(dir, options)).await {
             Err(error) if error.kind() == ErrorKind::CannotConnectNow && Instant::now() < until => {}
             opened => return opened.map(Arc::new),
         }
@@ -48,50 +48,50 @@ async fn open(dir: &Path) -> Result<Arc<Store>> {
 }
 
 /// Runs blocking file I/O on another thread, so that it does not stall the other nodes.
-async fn unblocked<T: Send + 'static>(act: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+async fn run_blocking<T: Send + 'static>(act: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(act).await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))
 }
 
 async fn start(network: &Network, node: u16, dir: &Path) -> Result<Node> {
     let store = open(dir).await?;
     let election = (Duration::from_millis(300), Duration::from_millis(600));
-    let options = Options { snapshot_every: SNAPSHOT, election, ..Options::new(NodeId(node), address(node)) };
-    let transport = network.of(NodeId(node), &address(node));
+    let options = Options { snapshot_every: SNAPSHOT_INTERVAL, election, ..Options::new(NodeId(node), address(node)) };
+    let transport = network.transport(NodeId(node), &address(node));
     let consensus = Consensus::open(options, store.clone(), transport).await?;
-    network.listen(&address(node), Answerers::default().with(Service::Consensus, consensus.clone()));
+    network.listen(&address(node), RpcHandlers::default().with(Service::Consensus, consensus.clone()));
     Ok(Node { consensus, store })
 }
 
 async fn stop(network: &Network, node: u16, Node { consensus, store }: Node) -> Result<()> {
     network.kill(&address(node));
     consensus.close().await;
-    unblocked(move || store.close()).await
+    run_blocking(move || store.close()).await
 }
 
 /// Makes a node the coordinator and returns its metadata site.
 async fn coordinate(node: &Node, id: u16) -> Result<Arc<dyn Site>> {
     loop {
-        node.consensus.caught_up().await?;
+        node.consensus.wait_until_caught_up().await?;
         let expected = *node.consensus.register().borrow();
         let epoch = expected.map_or(1, |register| register.epoch + 1);
         let holder = Incarnation { node: NodeId(id), run: 1 };
         let value = Register { epoch, holder, renewal: 0, proposed_by: holder };
         node.consensus.propose(Proposal { expected, value }).await?;
-        node.consensus.caught_up().await?;
+        node.consensus.wait_until_caught_up().await?;
         if *node.consensus.register().borrow() == Some(value) {
-            return Ok(node.consensus.home(epoch, Consensus::draw_run()));
+            return Ok(node.consensus.metadata_site(epoch, Consensus::generate_run_id()));
         }
     }
 }
 
-async fn put(home: &Arc<dyn Site>, key: &str, value: Vec<u8>) -> Result<()> {
-    let branch = home.begin(BranchOptions::default()).await?;
+async fn put(metadata: &Arc<dyn Site>, key: &str, value: Vec<u8>) -> Result<()> {
+    let branch = metadata.begin(BranchOptions::default()).await?;
     branch.meta().expect("the metadata site supports `Meta`").put(key.as_bytes(), Some(value));
     branch.commit().await.map(drop)
 }
 
 /// Checks that a node has all committed entries and can act as the coordinator.
-async fn goes_on(node: &Node, id: u16) -> Result<()> {
+async fn check_recovered(node: &Node, id: u16) -> Result<()> {
     put(&coordinate(node, id).await?, "again", vec![]).await
 }
 
@@ -100,7 +100,7 @@ fn journal(dir: &Path) -> PathBuf {
 }
 
 /// Reads the journal without its preallocated space.
-fn written(dir: &Path) -> io::Result<Vec<u8>> {
+fn read_journal(dir: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = fs::read(journal(dir))?;
     bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
     Ok(bytes)
@@ -108,7 +108,7 @@ fn written(dir: &Path) -> io::Result<Vec<u8>> {
 
 /// Returns the offset `from`, followed by the end offset of each later commit in the journal.
 fn commits(journal: &[u8], from: usize) -> Vec<usize> {
-    (from..=journal.len()).filter(|end| *end == from || journal[..*end].ends_with(END)).collect()
+    (from..=journal.len()).filter(|end| *end == from || journal[..*end].ends_with(COMMIT_TRAILER)).collect()
 }
 
 /// Copies a data directory and replaces its journal.
@@ -133,18 +133,18 @@ fn copy(from: &Path, bytes: &[u8]) -> io::Result<TempDir> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_power_fails_while_it_takes_in_a_snapshot_goes_on() -> TestResult {
+async fn recovers_from_power_failure_during_snapshot_install() -> TestResult {
     let network = Network::default();
     let dirs = [tempfile::tempdir()?, tempfile::tempdir()?, tempfile::tempdir()?];
     let one = start(&network, 1, dirs[0].path()).await?;
-    one.consensus.found(ClusterId(7), vec![]).await?;
+    one.consensus.create_cluster(ClusterId(7), vec![]).await?;
     let two = start(&network, 2, dirs[1].path()).await?;
     two.consensus.join(&[address(1)]).await?;
     let three = start(&network, 3, dirs[2].path()).await?;
     three.consensus.join(&[address(1)]).await?;
-    let home = coordinate(&one, 1).await?;
-    put(&home, "small", vec![]).await?;
-    three.consensus.caught_up().await?;
+    let metadata = coordinate(&one, 1).await?;
+    put(&metadata, "small", vec![]).await?;
+    three.consensus.wait_until_caught_up().await?;
 
     // While the node is down, the other nodes eventually compact their logs. The snapshot is as large as a real
     // catalog, so storing it takes some time.
@@ -154,28 +154,28 @@ async fn a_node_whose_power_fails_while_it_takes_in_a_snapshot_goes_on() -> Test
     while steps.len() < 3 {
         attempts += 1;
         assert!(attempts < 20, "no snapshot was installed");
-        let before = written(dirs[2].path())?.len();
-        put(&home, "large", vec![7; 4 << 20]).await?;
-        for n in 0..4 * SNAPSHOT {
-            put(&home, "small", vec![n as u8]).await?;
+        let before = read_journal(dirs[2].path())?.len();
+        put(&metadata, "large", vec![7; 4 << 20]).await?;
+        for n in 0..4 * SNAPSHOT_INTERVAL {
+            put(&metadata, "small", vec![n as u8]).await?;
         }
         let three = start(&network, 3, dirs[2].path()).await?;
         // The node may need a message from the leader before it detects that it is behind.
         let until = Instant::now() + Duration::from_secs(3);
         while steps.len() < 3 && Instant::now() < until {
-            three.consensus.caught_up().await?;
-            steps = commits(&written(dirs[2].path())?, before);
+            three.consensus.wait_until_caught_up().await?;
+            steps = commits(&read_journal(dirs[2].path())?, before);
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         stop(&network, 3, three).await?;
-        whole = written(dirs[2].path())?;
+        whole = read_journal(dirs[2].path())?;
         steps = commits(&whole, before);
     }
-    drop(home);
+    drop(metadata);
     for (id, node) in [(2, two), (1, one)] {
         stop(&network, id, node).await?;
     }
-    let other = written(dirs[1].path())?;
+    let other = read_journal(dirs[1].path())?;
 
     let mut stopped = vec![];
     for (step, end) in steps.iter().enumerate() {
@@ -183,7 +183,7 @@ async fn a_node_whose_power_fails_while_it_takes_in_a_snapshot_goes_on() -> Test
         // Node 1 stays down, so that no majority is possible without node 3.
         let three = start(&network, 3, dirs[1].path()).await?;
         let two = start(&network, 2, dirs[0].path()).await?;
-        if let Err(error) = goes_on(&three, 3).await {
+        if let Err(error) = check_recovered(&three, 3).await {
             stopped.push(format!("after {step} of {} commits: {error}", steps.len() - 1));
         }
         stop(&network, 3, three).await?;

@@ -6,21 +6,21 @@ mod interrupted_snapshot;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId};
 use atoll_peers::consensus::{Consensus, Registry as _, check_cluster};
-use atoll_ports::transport::{Answerer, Answerers, Service};
+use atoll_ports::transport::{RpcHandler, RpcHandlers, Service};
 use bytes::Bytes;
-use cluster::{CLUSTER, Cluster, SNAPSHOT, TestResult, address, begin, eventually, get, meta, put};
+use cluster::{CLUSTER, Cluster, SNAPSHOT_INTERVAL, TestResult, address, begin, eventually, get, meta, put};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_node_keeps_the_values() -> TestResult {
+async fn single_node_persists_values() -> TestResult {
     let mut cluster = Cluster::of(1).await?;
     assert_eq!(cluster.node(1).cluster(), Some(CLUSTER));
-    let home = cluster.coordinate(1).await?;
-    assert_eq!(get(&home, "first").await?.as_deref(), Some("value"));
+    let metadata = cluster.coordinate(1).await?;
+    assert_eq!(get(&metadata, "first").await?.as_deref(), Some("value"));
 
-    let branch = begin(&home).await?;
+    let branch = begin(&metadata).await?;
     let values = meta(&branch);
     values.put(b"a/1", Some(b"1".to_vec()));
     let savepoint = branch.savepoint();
@@ -29,16 +29,16 @@ async fn one_node_keeps_the_values() -> TestResult {
     assert_eq!(values.list(b"a/")?, [(b"a/2".to_vec(), b"2".to_vec())]);
     branch.rollback_to(savepoint);
     assert_eq!(values.get(b"a/1")?, Some(b"1".to_vec()));
-    assert_eq!(get(&home, "a/1").await?, None, "not committed yet");
+    assert_eq!(get(&metadata, "a/1").await?, None, "not committed yet");
     branch.commit().await?;
     assert_eq!(branch.commit().await.map_err(|e| e.kind()), Err(ErrorKind::NoActiveTransaction));
-    put(&home, "b", "3").await?;
+    put(&metadata, "b", "3").await?;
 
-    drop((branch, home));
+    drop((branch, metadata));
     cluster.kill(1).await?;
     cluster.start(1).await?;
-    let home = cluster.coordinate(1).await?;
-    let branch = begin(&home).await?;
+    let metadata = cluster.coordinate(1).await?;
+    let branch = begin(&metadata).await?;
     let all = meta(&branch).list(b"")?;
     let all: Vec<(&[u8], &[u8])> = all.iter().map(|(key, value)| (&key[..], &value[..])).collect();
     assert_eq!(all, [(&b"a/1"[..], &b"1"[..]), (b"b", b"3"), (b"first", b"value")]);
@@ -46,41 +46,41 @@ async fn one_node_keeps_the_values() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_agree_over_the_death_of_the_leader() -> TestResult {
+async fn three_nodes_survive_leader_failure() -> TestResult {
     let mut cluster = Cluster::of(3).await?;
     let leader = cluster.leader().await?;
     let members = cluster.node(leader).members();
     let roles: Vec<_> = members.iter().map(|m| (m.node.0, m.voter, m.is_leader)).collect();
     assert_eq!(roles, [1, 2, 3].map(|node| (node, true, node == leader)));
     let others: Vec<u16> = [1, 2, 3].into_iter().filter(|node| *node != leader).collect();
-    let home = cluster.coordinate(others[0]).await?;
+    let metadata = cluster.coordinate(others[0]).await?;
     let writing = (0..50).map(|n| {
-        let home = home.clone();
-        tokio::spawn(async move { put(&home, &format!("before/{n}"), "x").await })
+        let metadata = metadata.clone();
+        tokio::spawn(async move { put(&metadata, &format!("before/{n}"), "x").await })
     });
     for written in writing.collect::<Vec<_>>() {
         written.await??;
     }
     // This value exceeds the normal size limit of an append request.
-    put(&home, "large", &"x".repeat(2 << 20)).await?;
+    put(&metadata, "large", &"x".repeat(2 << 20)).await?;
     // Every node eventually reports a lag of zero for all members.
-    let is_even = |node: u16| cluster.node(node).members().iter().all(|member| member.lag == Some(0));
-    eventually("all nodes report zero lag", || [1, 2, 3].into_iter().all(is_even)).await?;
+    let has_no_lag = |node: u16| cluster.node(node).members().iter().all(|member| member.lag == Some(0));
+    eventually("all nodes report zero lag", || [1, 2, 3].into_iter().all(has_no_lag)).await?;
     cluster.kill(leader).await?;
     for n in 0..20 {
-        put(&home, &format!("after/{n}"), "x").await?;
+        put(&metadata, &format!("after/{n}"), "x").await?;
     }
     // A new coordinator sees all acknowledged writes.
     let next = cluster.coordinate(others[1]).await?;
     let branch = begin(&next).await?;
     assert_eq!((meta(&branch).list(b"before/")?.len(), meta(&branch).list(b"after/")?.len()), (50, 20));
-    assert_eq!(put(&home, "late", "x").await.map_err(|e| e.kind()), Err(ErrorKind::CoordinatorChanged));
+    assert_eq!(put(&metadata, "late", "x").await.map_err(|e| e.kind()), Err(ErrorKind::CoordinatorChanged));
     assert_eq!(get(&next, "late").await?, None);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_coordinator_that_is_cut_off_learns_the_fate_of_its_commit() -> TestResult {
+async fn partitioned_coordinator_gets_commit_outcome_after_healing() -> TestResult {
     let cluster = Cluster::of(3).await?;
     let old = cluster.coordinate(1).await?;
     put(&old, "a", "1").await?;
@@ -102,11 +102,11 @@ async fn a_coordinator_that_is_cut_off_learns_the_fate_of_its_commit() -> TestRe
 
 /// The coordinator writes while its link to the leader is repeatedly cut at arbitrary times.
 #[tokio::test(flavor = "multi_thread")]
-async fn lost_answers_neither_repeat_a_write_nor_hide_one() -> TestResult {
+async fn lost_responses_do_not_duplicate_or_drop_writes() -> TestResult {
     let cluster = Cluster::of(3).await?;
     let leader = cluster.leader().await?;
     let me = if leader == 1 { 2 } else { 1 };
-    let home = cluster.coordinate(me).await?;
+    let metadata = cluster.coordinate(me).await?;
     let network = cluster.network.clone();
     let cutting = tokio::spawn(async move {
         for after in (1..=30).cycle() {
@@ -119,9 +119,9 @@ async fn lost_answers_neither_repeat_a_write_nor_hide_one() -> TestResult {
     });
     for n in 0..60u32 {
         // An earlier write that was applied again would be visible here.
-        let last = get(&home, "last").await?;
+        let last = get(&metadata, "last").await?;
         assert_eq!(last, n.checked_sub(1).map(|last| last.to_string()));
-        put(&home, "last", &n.to_string()).await?;
+        put(&metadata, "last", &n.to_string()).await?;
     }
     cutting.abort();
     cluster.network.heal();
@@ -129,43 +129,43 @@ async fn lost_answers_neither_repeat_a_write_nor_hide_one() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_nodes_come_back_from_their_stores() -> TestResult {
+async fn all_nodes_recover_from_their_stores() -> TestResult {
     let mut cluster = Cluster::of(3).await?;
-    let home = cluster.coordinate(1).await?;
-    for n in 0..2 * SNAPSHOT {
-        put(&home, &format!("n/{n}"), "x").await?;
+    let metadata = cluster.coordinate(1).await?;
+    for n in 0..2 * SNAPSHOT_INTERVAL {
+        put(&metadata, &format!("n/{n}"), "x").await?;
     }
-    drop(home);
+    drop(metadata);
     for node in 1..=3 {
         cluster.kill(node).await?;
     }
     for node in 1..=3 {
         assert_eq!(cluster.start(node).await?.cluster(), Some(CLUSTER));
     }
-    let home = cluster.coordinate(2).await?;
-    assert_eq!(meta(&begin(&home).await?).list(b"n/")?.len() as u64, 2 * SNAPSHOT);
+    let metadata = cluster.coordinate(2).await?;
+    assert_eq!(meta(&begin(&metadata).await?).list(b"n/")?.len() as u64, 2 * SNAPSHOT_INTERVAL);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_joins_late_is_sent_a_snapshot() -> TestResult {
+async fn late_joiner_receives_a_snapshot() -> TestResult {
     let mut cluster = Cluster::of(1).await?;
-    let home = cluster.coordinate(1).await?;
+    let metadata = cluster.coordinate(1).await?;
     // This makes the snapshot span several chunks.
     let large = "x".repeat(5 << 20);
-    put(&home, "large", &large).await?;
-    for n in 0..4 * SNAPSHOT {
-        put(&home, "last", &n.to_string()).await?;
+    put(&metadata, "large", &large).await?;
+    for n in 0..4 * SNAPSHOT_INTERVAL {
+        put(&metadata, "last", &n.to_string()).await?;
     }
     cluster.start(2).await?.join(&[address(1)]).await?;
-    let home = cluster.coordinate(2).await?;
-    assert_eq!(get(&home, "large").await?.map(|value| value.len()), Some(large.len()));
-    assert_eq!(get(&home, "last").await?, Some((4 * SNAPSHOT - 1).to_string()));
+    let metadata = cluster.coordinate(2).await?;
+    assert_eq!(get(&metadata, "large").await?.map(|value| value.len()), Some(large.len()));
+    assert_eq!(get(&metadata, "last").await?, Some((4 * SNAPSHOT_INTERVAL - 1).to_string()));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_leave_and_come_back_with_an_empty_disk() -> TestResult {
+async fn members_can_be_removed_and_rejoin_with_empty_disk() -> TestResult {
     let mut cluster = Cluster::of(3).await?;
     let ids = |cluster: &Cluster| cluster.node(1).members().iter().map(|m| m.node.0).collect::<Vec<_>>();
     cluster.node(2).remove(NodeId(3)).await?;
@@ -184,12 +184,12 @@ async fn members_leave_and_come_back_with_an_empty_disk() -> TestResult {
     cluster.kill(2).await?;
     cluster.wipe(2);
     cluster.start(2).await?.join(&[address(3), address(1)]).await?;
-    let home = cluster.coordinate(2).await?;
-    assert_eq!(get(&home, "first").await?.as_deref(), Some("value"));
+    let metadata = cluster.coordinate(2).await?;
+    assert_eq!(get(&metadata, "first").await?.as_deref(), Some("value"));
 
     // The ID of a live node cannot be reused.
-    let stranger = cluster.stranger(3).await?;
-    let refused = stranger.join(&[address(1)]).await;
+    let duplicate = cluster.start_duplicate(3).await?;
+    let refused = duplicate.join(&[address(1)]).await;
     assert_eq!(refused.map_err(|e| e.kind()), Err(ErrorKind::DuplicateObject));
 
     // The leader can be removed too.
@@ -211,8 +211,8 @@ async fn a_member_moves_to_another_address() -> TestResult {
     let mut cluster = Cluster::of(2).await?;
     cluster.kill(2).await?;
     cluster.restart_elsewhere(2).await?.join(&[address(1)]).await?;
-    let home = cluster.coordinate(1).await?;
-    put(&home, "a", "1").await?;
+    let metadata = cluster.coordinate(1).await?;
+    put(&metadata, "a", "1").await?;
     let members = cluster.node(1).members();
     assert_eq!(
         members.iter().map(|m| (&*m.address, m.voter)).collect::<Vec<_>>(),
@@ -222,14 +222,14 @@ async fn a_member_moves_to_another_address() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_waits_is_taken_in() -> TestResult {
+async fn spare_node_joins_when_invited() -> TestResult {
     let mut cluster = Cluster::of(2).await?;
     let spare = cluster.start(3).await?;
-    let refusal = |invited: Result<NodeId, Error>| invited.map_err(|error| error.kind());
+    let error_kind = |invited: Result<NodeId, Error>| invited.map_err(|error| error.kind());
     // A node that is not waiting for an invitation rejects it.
-    assert_eq!(refusal(cluster.node(2).invite(&address(3)).await), Err(ErrorKind::NotInPrerequisiteState));
-    assert_eq!(refusal(cluster.node(2).invite(&address(1)).await), Err(ErrorKind::DuplicateObject));
-    assert_eq!(refusal(cluster.node(2).invite("nobody:1").await), Err(ErrorKind::SiteUnavailable));
+    assert_eq!(error_kind(cluster.node(2).invite(&address(3)).await), Err(ErrorKind::NotInPrerequisiteState));
+    assert_eq!(error_kind(cluster.node(2).invite(&address(1)).await), Err(ErrorKind::DuplicateObject));
+    assert_eq!(error_kind(cluster.node(2).invite("nobody:1").await), Err(ErrorKind::SiteUnavailable));
     let invited = spare.invited();
     let joining = tokio::spawn(async move { spare.join(&invited.await).await });
     assert_eq!(cluster.node(2).invite(&address(3)).await?, NodeId(3));
@@ -239,20 +239,22 @@ async fn a_node_that_waits_is_taken_in() -> TestResult {
 }
 
 /// A handler that rejects every request, as a node of another cluster does.
-struct Elsewhere;
+struct ForeignClusterHandler;
 
 #[dyn_async]
-impl Answerer for Elsewhere {
-    async fn answer(&self, _: NodeId, _: Bytes) -> Result<Bytes, Error> {
+impl RpcHandler for ForeignClusterHandler {
+    async fn handle_call(&self, _: NodeId, _: Bytes) -> Result<Bytes, Error> {
         Err(Error::new(ErrorKind::InvalidAuthorization, "another cluster"))
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_does_not_look_for_others_in_another_cluster() -> TestResult {
+async fn check_cluster_rejects_addresses_of_another_cluster() -> TestResult {
     let cluster = Cluster::of(2).await?;
     let elsewhere = "elsewhere:1".to_owned();
-    cluster.network.listen(&elsewhere, Answerers::default().with(Service::Consensus, Arc::new(Elsewhere)));
+    cluster
+        .network
+        .listen(&elsewhere, RpcHandlers::default().with(Service::Consensus, Arc::new(ForeignClusterHandler)));
     let nobody = "nobody:1".to_owned();
     for (addresses, expected) in [
         (vec![], None),
@@ -260,7 +262,7 @@ async fn a_member_does_not_look_for_others_in_another_cluster() -> TestResult {
         (vec![elsewhere.clone(), address(2)], None),
         (vec![nobody, elsewhere, address(1)], Some(ErrorKind::InvalidAuthorization)),
     ] {
-        let checked = check_cluster(&*cluster.network.of(NodeId(1), &address(1)), &address(1), &addresses).await;
+        let checked = check_cluster(&*cluster.network.transport(NodeId(1), &address(1)), &address(1), &addresses).await;
         assert_eq!(checked.err().map(|error| error.kind()), expected, "{addresses:?}");
     }
     Ok(())
@@ -268,22 +270,22 @@ async fn a_member_does_not_look_for_others_in_another_cluster() -> TestResult {
 
 /// Every node can commit in an epoch until it is fenced.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_fenced_commits_nothing_more() -> TestResult {
+async fn fenced_node_cannot_commit() -> TestResult {
     let cluster = Cluster::of(3).await?;
-    let home = cluster.coordinate(1).await?;
-    put(&home, "a", "1").await?;
+    let metadata = cluster.coordinate(1).await?;
+    put(&metadata, "a", "1").await?;
     let epoch = cluster.node(1).register().borrow().ok_or("there is no coordinator")?.epoch;
-    let run = Consensus::draw_run();
-    let other = cluster.node(2).home(epoch, run);
+    let run = Consensus::generate_run_id();
+    let other = cluster.node(2).metadata_site(epoch, run);
     put(&other, "a", "2").await?;
-    cluster.node(1).caught_up().await?;
-    assert_eq!(get(&home, "a").await?.as_deref(), Some("2"));
+    cluster.node(1).wait_until_caught_up().await?;
+    assert_eq!(get(&metadata, "a").await?.as_deref(), Some("2"));
     cluster.node(1).fence(epoch, run).await?;
     let refused = put(&other, "a", "3").await.map_err(|error| error.kind());
     assert_eq!(refused, Err(ErrorKind::CoordinatorChanged));
-    put(&home, "b", "1").await?;
-    put(&cluster.node(3).home(epoch, Consensus::draw_run()), "b", "2").await?;
-    put(&cluster.node(2).home(epoch, Consensus::draw_run()), "c", "1").await?;
-    assert_eq!(get(&home, "a").await?.as_deref(), Some("2"));
+    put(&metadata, "b", "1").await?;
+    put(&cluster.node(3).metadata_site(epoch, Consensus::generate_run_id()), "b", "2").await?;
+    put(&cluster.node(2).metadata_site(epoch, Consensus::generate_run_id()), "c", "1").await?;
+    assert_eq!(get(&metadata, "a").await?.as_deref(), Some("2"));
     Ok(())
 }

@@ -2,14 +2,14 @@
 //!
 //! Invariant: no method has a default, so an implementation cannot omit one unnoticed.
 
-use super::{EndedTransaction, InDoubt, MoveInfo, MoveOrder, RebalanceOrder, TransactionAt, TransactionInfo};
+use super::{EndedTransaction, InDoubt, MoveInfo, MoveRequest, NodeTransactionId, RebalanceRequest, TransactionInfo};
 use crate::advisory::AdvisoryLock;
 use crate::group::{GroupElection, GroupInfo};
-use crate::leaderless::{CopyInfo, LostUpdate};
+use crate::leaderless::{LeaderlessReplicaInfo, LostUpdate};
 use crate::query::SiteQuery;
 use crate::repair::Repair;
 use crate::site::{FragmentStatistics, SiteTable};
-use crate::verify::Verified;
+use crate::verify::VerifyEvent;
 use atoll_macros::dyn_async;
 use atoll_model::{FragmentId, RelationId, Result, SiteId, Table};
 use futures::future::BoxFuture;
@@ -25,8 +25,8 @@ pub trait SiteInfo: Send + Sync {
     fn is_down(&self, site: SiteId) -> bool;
 
     /// Returns true if a site supports query pushdown. See
-    /// [`Site::answers_queries`](crate::site::Site::answers_queries).
-    fn answers_queries(&self, site: SiteId) -> bool;
+    /// [`Site::supports_query_pushdown`](crate::site::Site::supports_query_pushdown).
+    fn supports_query_pushdown(&self, site: SiteId) -> bool;
 
     /// Returns the SQL text that `site` would execute for `query`.
     ///
@@ -75,11 +75,11 @@ pub trait AdvisoryLocks: Send + Sync {
     ///
     /// # Errors
     /// Any error from contacting the coordinator, or `OutOfMemory` if there are too many locks.
-    async fn take_advisory(&self, lock: AdvisoryLock) -> Result<bool>;
+    async fn try_advisory_lock(&self, lock: AdvisoryLock) -> Result<bool>;
 
     /// Releases advisory locks on all nodes, even if the returned future is never awaited. Releasing a lock that is no
     /// longer held is harmless.
-    fn give_advisory(&self, locks: Vec<AdvisoryLock>) -> BoxFuture<'static, ()>;
+    fn release_advisory_locks(&self, locks: Vec<AdvisoryLock>) -> BoxFuture<'static, ()>;
 }
 
 /// Administrative commands that move, repair and verify data.
@@ -89,7 +89,7 @@ pub trait Maintenance: Send + Sync {
     ///
     /// # Errors
     /// Those of [`Catalog::apply`](atoll_model::Catalog::apply); what ended the move, if it is waited for.
-    async fn move_fragment(&self, order: MoveOrder) -> Result<()>;
+    async fn move_fragment(&self, request: MoveRequest) -> Result<()>;
 
     /// Cancels a move and drops the new replica.
     ///
@@ -118,13 +118,13 @@ pub trait Maintenance: Send + Sync {
     /// # Errors
     /// `UndefinedObject` if the node does not exist, `NotInPrerequisiteState` if its fragments cannot be placed
     /// elsewhere, or the error that ended a move.
-    async fn rebalance(&self, order: RebalanceOrder) -> Result<()>;
+    async fn rebalance(&self, request: RebalanceRequest) -> Result<()>;
 
     /// Waits until the replicas on an unavailable site have been marked stale.
     ///
     /// # Errors
     /// `SiteUnavailable` on timeout.
-    async fn set_aside(&self, site: SiteId) -> Result<()>;
+    async fn wait_until_marked_stale(&self, site: SiteId) -> Result<()>;
 
     /// Elects a leader for a replica group, using the given policy or else the group's own. Returns once that member is
     /// the leader.
@@ -151,7 +151,7 @@ pub trait Maintenance: Send + Sync {
     /// # Errors
     /// The stream may yield `UndefinedTable` or `LockTimeout`. A problem with a single replica is reported as a finding
     /// instead.
-    fn verify(&self, tables: Option<Vec<String>>) -> BoxStream<'static, Result<Verified>>;
+    fn verify(&self, tables: Option<Vec<String>>) -> BoxStream<'static, Result<VerifyEvent>>;
 }
 
 /// The data behind the `atoll.*` system views.
@@ -165,7 +165,7 @@ pub trait ClusterViews: Send + Sync {
     async fn groups(&self) -> Vec<GroupInfo>;
 
     /// Returns the replicas and stand-ins of leaderless tables, by fragment.
-    async fn leaderless_copies(&self) -> Vec<CopyInfo>;
+    async fn leaderless_replicas(&self) -> Vec<LeaderlessReplicaInfo>;
 
     /// Returns the writes to a leaderless table that conflict resolution has discarded.
     async fn lost_updates(&self, table: RelationId) -> Vec<LostUpdate>;
@@ -175,7 +175,7 @@ pub trait ClusterViews: Send + Sync {
 
     /// Returns the (waiter, holder) pairs of lock waits, for `atoll.waits`. Queries the other nodes and external
     /// databases.
-    async fn waits(&self) -> Vec<(TransactionAt, TransactionAt)>;
+    async fn waits(&self) -> Vec<(NodeTransactionId, NodeTransactionId)>;
 
     /// Returns the branches that are currently prepared, for `atoll.in_doubt`. Queries every site.
     async fn in_doubt(&self) -> Vec<InDoubt>;

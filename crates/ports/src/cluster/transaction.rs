@@ -3,7 +3,7 @@
 //! A [`Transaction`] is addressed in terms of tables and fragments, not sites. It chooses the replica to read, writes
 //! to all replicas, enforces uniqueness across fragments, enforces foreign keys, and moves rows whose fragment changes.
 
-use super::Use;
+use super::ReplicaAccess;
 use crate::leaderless::SessionClock;
 use crate::query::{SiteExpr, SiteQuery};
 use crate::session::BatchStream;
@@ -23,7 +23,7 @@ pub enum TableLock {
 
 /// A site-local version of a fragment's contents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Version {
+pub struct FragmentVersion {
     /// The site.
     pub site: SiteId,
     /// The version number on that site.
@@ -59,11 +59,11 @@ pub trait Transaction: Send + Sync {
     async fn begin_statement(&self) -> Result<()>;
 
     /// Declares that the next statement is the transaction's only one, and that it neither writes nor locks.
-    fn reads_once(&self);
+    fn set_single_read(&self);
 
     /// Attaches the transaction to a session's clock, and sets the request ID for subsequent writes to leaderless
     /// tables.
-    fn belongs_to(&self, session: &Arc<SessionClock>, request: Option<&str>);
+    fn attach_session(&self, session: &Arc<SessionClock>, request: Option<&str>);
 
     /// Applies DDL within the transaction and builds any new indexes. Acquires the cluster's DDL lock and exclusive
     /// locks on the affected tables, and holds them until the transaction ends. The change becomes visible at commit,
@@ -101,7 +101,7 @@ pub trait Transaction: Send + Sync {
     ///
     /// # Errors
     /// As above.
-    async fn get_alone(&self, fragment: &FragmentRef, key: &[Value], wanted: &[usize]) -> Result<Option<Row>>;
+    async fn get_single_row(&self, fragment: &FragmentRef, key: &[Value], wanted: &[usize]) -> Result<Option<Row>>;
 
     /// Scans one fragment on the replica chosen by the table's `read_balance`. Returns the chosen site and the rows.
     ///
@@ -119,22 +119,22 @@ pub trait Transaction: Send + Sync {
     fn site_for_read(&self, fragment: &FragmentRef) -> SiteId;
 
     /// Returns and clears the sorted list of replicas that the statement has accessed.
-    fn take_uses(&self) -> Vec<Use>;
+    fn take_replica_accesses(&self) -> Vec<ReplicaAccess>;
 
     /// Starts recording the fragments that the statement reads.
-    fn note_reads(&self);
+    fn start_recording_reads(&self);
 
     /// Returns the recorded fragments, without duplicates.
-    fn noted_reads(&self) -> Vec<FragmentRef>;
+    fn recorded_reads(&self) -> Vec<FragmentRef>;
 
     /// Returns the versions of `fragments` in the statement's snapshot. Equal versions imply equal rows.
     ///
-    /// Requires a `ReadCommitted` transaction that has written nothing and has called [`Transaction::note_reads`].
+    /// Requires a `ReadCommitted` transaction that has written nothing and has called [`Transaction::start_recording_reads`].
     /// Returns `None` if a version is unknown, for example because a fragment may be changing concurrently.
     ///
     /// # Errors
     /// Any error from the sites.
-    async fn versions(&self, fragments: &[FragmentRef]) -> Result<Option<Vec<Version>>>;
+    async fn versions(&self, fragments: &[FragmentRef]) -> Result<Option<Vec<FragmentVersion>>>;
 
     /// Locks rows of a fragment by key on all of its replicas.
     ///
@@ -175,8 +175,8 @@ pub trait Transaction: Send + Sync {
     async fn write(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()>;
 
     /// The site that was down when a call failed, if its copies are being set aside for that: the transaction succeeds
-    /// if it is run again after [`Maintenance::set_aside`](super::Maintenance::set_aside).
-    fn lost_copy(&self) -> Option<SiteId>;
+    /// if it is run again after [`Maintenance::wait_until_marked_stale`](super::Maintenance::wait_until_marked_stale).
+    fn failed_replica_site(&self) -> Option<SiteId>;
 
     /// Updates the row with `key` in a single request to its site. `set` pairs column positions with expressions over
     /// the current row.

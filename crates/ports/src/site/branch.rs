@@ -97,7 +97,7 @@ pub enum RowChange {
 
 /// The result of a participant's check that a replica's rows belong to its fragment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Belonging {
+pub enum PlacementCheck {
     /// All rows belong to the fragment.
     All,
     /// Some rows do not belong to the fragment.
@@ -244,9 +244,9 @@ pub trait Branch: Send + Sync {
     ///
     /// # Errors
     /// As [`Branch::get`].
-    async fn misplaced(&self, at: &Replica) -> Result<Belonging> {
+    async fn misplaced(&self, at: &Replica) -> Result<PlacementCheck> {
         let _ = at;
-        Ok(Belonging::Unknown)
+        Ok(PlacementCheck::Unknown)
     }
 
     /// Returns the digest of the rows in a key range. Equal rows have equal digests in every engine (see
@@ -255,7 +255,7 @@ pub trait Branch: Send + Sync {
     /// # Errors
     /// As [`Branch::get`].
     async fn digest(&self, at: &Replica, range: &KeyRange) -> Result<Digest> {
-        match self.own_digest(at, range).await? {
+        match self.native_digest(at, range).await? {
             Some(digest) => Ok(digest),
             None => digest::of_scan(at, self.scan(at, digest::whole_rows(at, range))?).await,
         }
@@ -265,7 +265,7 @@ pub trait Branch: Send + Sync {
     ///
     /// # Errors
     /// As [`Branch::get`].
-    async fn own_digest(&self, at: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
+    async fn native_digest(&self, at: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
         let _ = (at, range);
         Ok(None)
     }

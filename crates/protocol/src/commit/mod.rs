@@ -32,12 +32,12 @@
 mod plan;
 mod text;
 
-pub use plan::{CannotPrepare, Participant, Records, Work};
+pub use plan::{BranchAccess, CannotPrepare, DecisionStorage, Participant};
 
 use crate::attempt::Attempt;
 use crate::decision::Decision;
 use crate::gid::{Gid, TransactionId};
-use crate::names::Names;
+use crate::names::ParticipantNames;
 use crate::time::{Backoff, Time};
 use atoll_model::{Error, ErrorKind, ParticipantId, Result};
 use plan::Plan;
@@ -53,12 +53,12 @@ pub struct Options {
     /// Backoff between retries.
     pub retry: Backoff,
     /// Participant names for error messages.
-    pub names: Names,
+    pub names: ParticipantNames,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Options { timeout: Duration::from_secs(30), retry: Backoff::default(), names: Names::default() }
+        Options { timeout: Duration::from_secs(30), retry: Backoff::default(), names: ParticipantNames::default() }
     }
 }
 
@@ -71,7 +71,7 @@ pub enum Input {
     /// The branch is prepared: it is durable and guaranteed to be able to commit.
     Prepared(ParticipantId),
     /// The branch could not end, prepare or commit in one phase, and is certainly rolled back.
-    Refused(ParticipantId, Error),
+    Rejected(ParticipantId, Error),
     /// The last request will get no response, so its outcome is unknown.
     Lost(ParticipantId),
     /// The branch is durably committed and visible to every later snapshot.
@@ -85,11 +85,11 @@ pub enum Input {
     /// The decision is recorded durably; with a last agent, its branch is committed as well.
     Logged,
     /// The decision is not recorded and never will be. The last agent's branch, if any, is rolled back.
-    LogRefused(Error),
+    LogRejected(Error),
     /// It is unknown whether the decision is recorded.
     LogLost,
     /// The response to [`Effect::QueryLog`]: true if the decision is recorded.
-    LogHas(bool),
+    LogQueried(bool),
     /// The client requests an abort. Ignored once the decision may have been recorded.
     Cancel,
     /// Time has passed.
@@ -108,9 +108,9 @@ pub enum Effect {
     /// Commit the branch without preparing it. Responses: `Committed`, `Rejected` or `Lost`. After a timeout, the
     /// branch's connection must not be reused.
     CommitOnePhase(ParticipantId),
-    /// Request permission to start the second phase at these participants. Response: `Admitted`.
+    /// Request permission to start the second phase at these participants. Response: `AdmissionPermit`.
     Enter(Vec<ParticipantId>),
-    /// Record the decision durably, atomically with the commit of the last agent if there is one. Responses: `Logged`,
+    /// Record the decision durably, atomically with the commit of the last agent if there is one. Responses: `LoggedEntry`,
     /// `LogRejected` or `LogLost`.
     Log {
         /// The decision record.
@@ -123,7 +123,7 @@ pub enum Effect {
     /// The result must be final: after a negative result, a write that is still in flight must never succeed. The
     /// node's own log orders the query after the write. A ledger is queried by writing an abort record under the same
     /// key, which waits for the write in flight or makes it fail.
-    AskLog(Decision),
+    QueryLog(Decision),
     /// Commit the prepared branch. Responses: `Committed`, `Missing` or `Lost`.
     Commit(ParticipantId),
     /// Roll back the branch, whether or not it is prepared. Responses: `Aborted`, `Missing` or `Lost`.
@@ -133,13 +133,13 @@ pub enum Effect {
     /// Withdraw the `Enter` request, because the second phase will not run.
     Withdraw,
     /// Send the result to the client.
-    Answer(Result<Committed>),
+    Respond(Result<Committed>),
     /// Warn the operator that the prepared branch was resolved externally, with an unknown outcome.
-    FinishedElsewhere(ParticipantId),
+    ResolvedExternally(ParticipantId),
     /// Schedule a recovery scan, because a prepared branch may remain at this participant or appear there late.
     Sweep(ParticipantId),
     /// Delete the decision record. The deletion need not be durable.
-    Forget(Decision),
+    DeleteDecision(Decision),
     /// Remove the transaction from the active set. This is the last effect.
     Done,
 }
@@ -161,8 +161,8 @@ pub struct Commit {
     branches: BTreeMap<ParticipantId, Branch>,
     phase: Phase,
     deadline: Time,
-    answered: bool,
-    finished_elsewhere: bool,
+    responded: bool,
+    resolved_externally: bool,
 }
 
 #[derive(Debug)]
@@ -170,11 +170,11 @@ enum Phase {
     Voting,
     Entering { logged: bool },
     Logging,
-    Asking(Attempt),
+    Querying(Attempt),
     Applying,
     Aborting { cause: Error, until: Time },
-    Single,
-    Over,
+    SingleWriter,
+    Done,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -215,23 +215,23 @@ impl Commit {
             branches: BTreeMap::new(),
             phase: Phase::Voting,
             deadline,
-            answered: false,
-            finished_elsewhere: false,
+            responded: false,
+            resolved_externally: false,
         };
         let mut out = vec![];
         for participant in participants {
             let p = participant.id;
-            let branch = match participant.work {
-                Work::Read => {
+            let branch = match participant.access {
+                BranchAccess::Read => {
                     out.push(Effect::Release(p));
                     continue;
                 }
-                Work::ValidatedRead => {
+                BranchAccess::ValidatedRead => {
                     out.push(Effect::End(p));
                     Branch::Ending
                 }
-                Work::Wrote if commit.decider() == Some(p) => Branch::Deciding,
-                Work::Wrote => {
+                BranchAccess::Wrote if commit.decider() == Some(p) => Branch::Deciding,
+                BranchAccess::Wrote => {
                     out.push(Effect::Prepare(p));
                     Branch::Preparing
                 }
@@ -251,20 +251,20 @@ impl Commit {
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         let mut out = vec![];
         match input {
-            Input::Ended(p) => self.voted(p, Branch::Ending, Branch::Finished, &mut out),
-            Input::Prepared(p) => self.voted(p, Branch::Preparing, Branch::Prepared, &mut out),
-            Input::Refused(p, error) => self.refused(now, p, error, &mut out),
-            Input::Lost(p) => self.lost(now, p, &mut out),
-            Input::Committed(p) => self.committed(p, &mut out),
-            Input::Aborted(p) => self.aborted(p, false, &mut out),
-            Input::Missing(p) => self.missing(p, &mut out),
-            Input::Admitted => self.admitted(now, &mut out),
-            Input::Logged => self.logged(now, &mut out),
-            Input::LogRefused(error) => self.log_refused(now, error, &mut out),
-            Input::LogLost => self.log_lost(now, &mut out),
-            Input::LogHas(found) => match (&self.phase, found) {
-                (Phase::Asking(_), true) => self.logged(now, &mut out),
-                (Phase::Asking(_), false) => self.abort(now, text::not_recorded(), &mut out),
+            Input::Ended(p) => self.on_vote(p, Branch::Ending, Branch::Finished, &mut out),
+            Input::Prepared(p) => self.on_vote(p, Branch::Preparing, Branch::Prepared, &mut out),
+            Input::Rejected(p, error) => self.on_rejected(now, p, error, &mut out),
+            Input::Lost(p) => self.on_lost(now, p, &mut out),
+            Input::Committed(p) => self.on_committed(p, &mut out),
+            Input::Aborted(p) => self.on_aborted(p, false, &mut out),
+            Input::Missing(p) => self.on_missing(p, &mut out),
+            Input::Admitted => self.on_admitted(now, &mut out),
+            Input::Logged => self.on_logged(now, &mut out),
+            Input::LogRejected(error) => self.on_log_rejected(now, error, &mut out),
+            Input::LogLost => self.on_log_lost(now, &mut out),
+            Input::LogQueried(found) => match (&self.phase, found) {
+                (Phase::Querying(_), true) => self.on_logged(now, &mut out),
+                (Phase::Querying(_), false) => self.abort(now, text::not_recorded(), &mut out),
                 _ => {}
             },
             Input::Cancel => {
@@ -279,27 +279,27 @@ impl Commit {
 
     /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
-        let answer = (!self.answered).then_some(self.deadline);
+        let response = (!self.responded).then_some(self.deadline);
         let attempt = match &self.phase {
-            Phase::Over => return None,
-            Phase::Voting | Phase::Entering { .. } | Phase::Logging | Phase::Single => None,
-            Phase::Asking(attempt) => Some(attempt.wake_at()),
+            Phase::Done => return None,
+            Phase::Voting | Phase::Entering { .. } | Phase::Logging | Phase::SingleWriter => None,
+            Phase::Querying(attempt) => Some(attempt.wake_at()),
             Phase::Aborting { until, .. } => Some(*until),
             Phase::Applying => self.branches.values().filter_map(Branch::wake_at).min(),
         };
-        answer.into_iter().chain(attempt).min()
+        response.into_iter().chain(attempt).min()
     }
 
     fn decider(&self) -> Option<ParticipantId> {
         match self.plan {
             Plan::OnePhase(p) | Plan::LastAgent(p, _) => Some(p),
-            Plan::Nothing | Plan::Prepared => None,
+            Plan::ReadOnly | Plan::TwoPhase => None,
         }
     }
 
     fn ledger(&self) -> Option<ParticipantId> {
         match self.plan {
-            Plan::LastAgent(p, Records::Ledger) => Some(p),
+            Plan::LastAgent(p, DecisionStorage::Ledger) => Some(p),
             _ => None,
         }
     }
@@ -309,11 +309,11 @@ impl Commit {
         Decision { transaction: self.id, prepared: prepared.collect(), ledger: self.ledger(), timestamp: None }
     }
 
-    fn voted(&mut self, p: ParticipantId, was: Branch, is: Branch, out: &mut Vec<Effect>) {
+    fn on_vote(&mut self, p: ParticipantId, expected: Branch, next: Branch, out: &mut Vec<Effect>) {
         if let (Phase::Voting, Some(branch)) = (&self.phase, self.branches.get_mut(&p))
-            && *branch == was
+            && *branch == expected
         {
-            *branch = is;
+            *branch = next;
             self.decide_if_all_voted(out);
         }
     }
@@ -325,13 +325,13 @@ impl Commit {
         // Branches that have ended take no further part in the commit.
         self.branches.retain(|_, branch| *branch != Branch::Finished);
         match self.plan {
-            Plan::Nothing => self.finish(Ok(Committed::default()), out),
+            Plan::ReadOnly => self.finish(Ok(Committed::default()), out),
             Plan::OnePhase(p) => {
-                self.phase = Phase::Single;
+                self.phase = Phase::SingleWriter;
                 out.push(Effect::CommitOnePhase(p));
             }
             Plan::LastAgent(..) => self.enter(false, out),
-            Plan::Prepared => self.log(out),
+            Plan::TwoPhase => self.log(out),
         }
     }
 
@@ -340,7 +340,7 @@ impl Commit {
         out.push(Effect::Enter(self.branches.keys().copied().collect()));
     }
 
-    fn admitted(&mut self, now: Time, out: &mut Vec<Effect>) {
+    fn on_admitted(&mut self, now: Time, out: &mut Vec<Effect>) {
         match self.phase {
             Phase::Entering { logged: false } => self.log(out),
             Phase::Entering { logged: true } => self.apply(now, out),
@@ -353,8 +353,8 @@ impl Commit {
         out.push(Effect::Log { decision: self.decision(), with: self.decider() });
     }
 
-    fn logged(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if !matches!(self.phase, Phase::Logging | Phase::Asking(_)) {
+    fn on_logged(&mut self, now: Time, out: &mut Vec<Effect>) {
+        if !matches!(self.phase, Phase::Logging | Phase::Querying(_)) {
             return;
         }
         match self.decider() {
@@ -367,8 +367,8 @@ impl Commit {
         }
     }
 
-    fn log_refused(&mut self, now: Time, error: Error, out: &mut Vec<Effect>) {
-        if matches!(self.phase, Phase::Logging | Phase::Asking(_)) {
+    fn on_log_rejected(&mut self, now: Time, error: Error, out: &mut Vec<Effect>) {
+        if matches!(self.phase, Phase::Logging | Phase::Querying(_)) {
             if let Some(decider) = self.decider() {
                 self.branches.insert(decider, Branch::Finished);
             }
@@ -376,13 +376,13 @@ impl Commit {
         }
     }
 
-    fn log_lost(&mut self, now: Time, out: &mut Vec<Effect>) {
+    fn on_log_lost(&mut self, now: Time, out: &mut Vec<Effect>) {
         match &mut self.phase {
             Phase::Logging => {
-                self.phase = Phase::Asking(Attempt::sent(now, self.options.timeout));
-                out.push(Effect::AskLog(self.decision()));
+                self.phase = Phase::Querying(Attempt::sent(now, self.options.timeout));
+                out.push(Effect::QueryLog(self.decision()));
             }
-            Phase::Asking(attempt) => attempt.lost(now, self.options.retry),
+            Phase::Querying(attempt) => attempt.record_failure(now, self.options.retry),
             _ => {}
         }
     }
@@ -397,60 +397,60 @@ impl Commit {
         }
     }
 
-    fn committed(&mut self, p: ParticipantId, out: &mut Vec<Effect>) {
+    fn on_committed(&mut self, p: ParticipantId, out: &mut Vec<Effect>) {
         match self.phase {
-            Phase::Single if self.decider() == Some(p) => self.finish(Ok(Committed::default()), out),
-            Phase::Applying => self.applied(p, out),
+            Phase::SingleWriter if self.decider() == Some(p) => self.finish(Ok(Committed::default()), out),
+            Phase::Applying => self.on_applied(p, out),
             _ => {}
         }
     }
 
-    fn missing(&mut self, p: ParticipantId, out: &mut Vec<Effect>) {
+    fn on_missing(&mut self, p: ParticipantId, out: &mut Vec<Effect>) {
         match (&self.phase, self.branches.get(&p)) {
             (Phase::Applying, Some(Branch::Committing(attempt))) => {
                 // If an earlier attempt got no response, assume that it committed the branch.
                 if attempt.is_first() {
-                    self.finished_elsewhere = true;
-                    out.push(Effect::FinishedElsewhere(p));
+                    self.resolved_externally = true;
+                    out.push(Effect::ResolvedExternally(p));
                 }
-                self.applied(p, out);
+                self.on_applied(p, out);
             }
-            (Phase::Aborting { .. }, _) => self.aborted(p, true, out),
+            (Phase::Aborting { .. }, _) => self.on_aborted(p, true, out),
             _ => {}
         }
     }
 
-    fn applied(&mut self, p: ParticipantId, out: &mut Vec<Effect>) {
+    fn on_applied(&mut self, p: ParticipantId, out: &mut Vec<Effect>) {
         let Some(branch @ Branch::Committing(_)) = self.branches.get_mut(&p) else { return };
         *branch = Branch::Finished;
         out.push(Effect::Applied(p));
         if self.branches.values().all(|b| *b == Branch::Finished) {
-            out.push(Effect::Forget(self.decision()));
-            let answer =
-                if self.finished_elsewhere { Err(text::finished_elsewhere()) } else { Ok(Committed::default()) };
-            self.finish(answer, out);
+            out.push(Effect::DeleteDecision(self.decision()));
+            let response =
+                if self.resolved_externally { Err(text::resolved_externally()) } else { Ok(Committed::default()) };
+            self.finish(response, out);
         }
     }
 
-    fn refused(&mut self, now: Time, p: ParticipantId, error: Error, out: &mut Vec<Effect>) {
+    fn on_rejected(&mut self, now: Time, p: ParticipantId, error: Error, out: &mut Vec<Effect>) {
         match (&self.phase, self.branches.get_mut(&p)) {
             (Phase::Voting, Some(branch @ (Branch::Ending | Branch::Preparing))) => {
                 *branch = Branch::Finished;
                 self.abort(now, error, out);
             }
-            (Phase::Single, Some(Branch::Deciding)) => self.finish(Err(error), out),
-            (Phase::Aborting { .. }, _) => self.aborted(p, false, out),
+            (Phase::SingleWriter, Some(Branch::Deciding)) => self.finish(Err(error), out),
+            (Phase::Aborting { .. }, _) => self.on_aborted(p, false, out),
             _ => {}
         }
     }
 
-    fn lost(&mut self, now: Time, p: ParticipantId, out: &mut Vec<Effect>) {
+    fn on_lost(&mut self, now: Time, p: ParticipantId, out: &mut Vec<Effect>) {
         match (&self.phase, self.branches.get_mut(&p)) {
             (Phase::Voting, Some(Branch::Ending | Branch::Preparing)) => {
-                self.abort(now, text::lost(&self.options.names.of(p)), out)
+                self.abort(now, text::participant_lost(&self.options.names.of(p)), out)
             }
-            (Phase::Single, Some(Branch::Deciding)) => self.finish(Err(text::unknown()), out),
-            (Phase::Applying, Some(Branch::Committing(attempt))) => attempt.lost(now, self.options.retry),
+            (Phase::SingleWriter, Some(Branch::Deciding)) => self.finish(Err(text::outcome_unknown()), out),
+            (Phase::Applying, Some(Branch::Committing(attempt))) => attempt.record_failure(now, self.options.retry),
             (Phase::Aborting { .. }, Some(branch @ Branch::Aborting { .. })) => {
                 *branch = Branch::Finished;
                 out.push(Effect::Sweep(p));
@@ -461,7 +461,7 @@ impl Commit {
     }
 
     fn abort(&mut self, now: Time, cause: Error, out: &mut Vec<Effect>) {
-        if let (Plan::LastAgent(..), Phase::Entering { .. } | Phase::Logging | Phase::Asking(_)) =
+        if let (Plan::LastAgent(..), Phase::Entering { .. } | Phase::Logging | Phase::Querying(_)) =
             (self.plan, &self.phase)
         {
             out.push(Effect::Withdraw);
@@ -473,7 +473,7 @@ impl Commit {
             }
         }
         if now >= self.deadline {
-            self.answer(Err(cause.clone()), out);
+            self.respond(Err(cause.clone()), out);
         }
         self.phase = Phase::Aborting { cause, until: now + self.options.timeout };
         self.finish_abort(out);
@@ -481,7 +481,7 @@ impl Commit {
 
     /// Handles a branch that was rolled back, or not found prepared if `missing` is true. In the latter case, a delayed
     /// prepare could still succeed.
-    fn aborted(&mut self, p: ParticipantId, missing: bool, out: &mut Vec<Effect>) {
+    fn on_aborted(&mut self, p: ParticipantId, missing: bool, out: &mut Vec<Effect>) {
         if let (Phase::Aborting { .. }, Some(branch)) = (&self.phase, self.branches.get_mut(&p))
             && let Branch::Aborting { voted } = *branch
         {
@@ -502,37 +502,37 @@ impl Commit {
         }
     }
 
-    fn finish(&mut self, answer: Result<Committed>, out: &mut Vec<Effect>) {
-        self.answer(answer, out);
-        self.phase = Phase::Over;
+    fn finish(&mut self, response: Result<Committed>, out: &mut Vec<Effect>) {
+        self.respond(response, out);
+        self.phase = Phase::Done;
         out.push(Effect::Done);
     }
 
-    fn answer(&mut self, answer: Result<Committed>, out: &mut Vec<Effect>) {
-        if !self.answered {
-            self.answered = true;
-            out.push(Effect::Answer(answer));
+    fn respond(&mut self, response: Result<Committed>, out: &mut Vec<Effect>) {
+        if !self.responded {
+            self.responded = true;
+            out.push(Effect::Respond(response));
         }
     }
 
     fn tick(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Options { timeout, retry, .. } = self.options;
-        let late = now >= self.deadline;
+        let timed_out = now >= self.deadline;
         match &mut self.phase {
-            Phase::Voting if late => self.abort(now, self.no_votes(), out),
-            Phase::Entering { logged: false } if late => self.abort(now, text::not_admitted(timeout), out),
-            Phase::Entering { logged: true } if late => self.answer_pending(out),
-            Phase::Logging if late => {
-                self.answer(Err(text::unknown()), out);
-                self.log_lost(now, out);
+            Phase::Voting if timed_out => self.abort(now, self.vote_timeout_error(), out),
+            Phase::Entering { logged: false } if timed_out => self.abort(now, text::admission_timeout(timeout), out),
+            Phase::Entering { logged: true } if timed_out => self.respond_with_pending(out),
+            Phase::Logging if timed_out => {
+                self.respond(Err(text::outcome_unknown()), out);
+                self.on_log_lost(now, out);
             }
-            Phase::Single if late => self.finish(Err(text::unknown()), out),
-            Phase::Asking(attempt) => {
+            Phase::SingleWriter if timed_out => self.finish(Err(text::outcome_unknown()), out),
+            Phase::Querying(attempt) => {
                 if attempt.poll(now, timeout, retry) {
-                    out.push(Effect::AskLog(self.decision()));
+                    out.push(Effect::QueryLog(self.decision()));
                 }
-                if late {
-                    self.answer(Err(text::unknown()), out);
+                if timed_out {
+                    self.respond(Err(text::outcome_unknown()), out);
                 }
             }
             Phase::Applying => {
@@ -543,26 +543,26 @@ impl Commit {
                         out.push(Effect::Commit(*p));
                     }
                 }
-                if late {
-                    self.answer_pending(out);
+                if timed_out {
+                    self.respond_with_pending(out);
                 }
             }
             Phase::Aborting { cause, until } => {
                 let (cause, over) = (cause.clone(), now >= *until);
-                if late {
-                    self.answer(Err(cause), out);
+                if timed_out {
+                    self.respond(Err(cause), out);
                 }
                 if over {
                     self.give_up_aborting(out);
                 }
             }
-            Phase::Voting | Phase::Entering { .. } | Phase::Logging | Phase::Single | Phase::Over => {}
+            Phase::Voting | Phase::Entering { .. } | Phase::Logging | Phase::SingleWriter | Phase::Done => {}
         }
     }
 
-    fn answer_pending(&mut self, out: &mut Vec<Effect>) {
+    fn respond_with_pending(&mut self, out: &mut Vec<Effect>) {
         let pending = self.branches.iter().filter(|(_, b)| **b != Branch::Finished).map(|(p, _)| *p).collect();
-        self.answer(Ok(Committed { pending }), out);
+        self.respond(Ok(Committed { pending }), out);
     }
 
     /// Leaves the remaining branches to recovery, which aborts them because there is no decision record.
@@ -576,9 +576,9 @@ impl Commit {
         self.finish_abort(out);
     }
 
-    fn no_votes(&self) -> Error {
-        let silent = self.branches.iter().filter(|(_, b)| matches!(b, Branch::Ending | Branch::Preparing));
-        text::no_votes(silent.map(|(p, _)| self.options.names.of(*p)), self.options.timeout)
+    fn vote_timeout_error(&self) -> Error {
+        let unresponsive = self.branches.iter().filter(|(_, b)| matches!(b, Branch::Ending | Branch::Preparing));
+        text::vote_timeout(unresponsive.map(|(p, _)| self.options.names.of(*p)), self.options.timeout)
     }
 }
 

@@ -4,7 +4,7 @@ use atoll_model::ParticipantId;
 
 /// The kind of access that a transaction performed at a participant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Work {
+pub enum BranchAccess {
     /// Only reads, and no write elsewhere depends on locks held there. The branch is released immediately.
     Read,
     /// Only reads, but the engine may detect a serialization failure when the branch ends, as PostgreSQL does under
@@ -17,9 +17,9 @@ pub enum Work {
 
 /// The location where a participant can record a decision atomically with its own commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Records {
+pub enum DecisionStorage {
     /// The participant cannot record decisions.
-    Nowhere,
+    Unsupported,
     /// The coordinator's decision log, which the node's own embedded participant stores.
     Log,
     /// A table at the participant (a *ledger*) that any node can read.
@@ -32,11 +32,11 @@ pub struct Participant {
     /// The participant's ID.
     pub id: ParticipantId,
     /// The kind of access that the transaction performed there.
-    pub work: Work,
+    pub access: BranchAccess,
     /// True if the participant can currently prepare a transaction.
-    pub prepares: bool,
+    pub can_prepare: bool,
     /// The location where its commit can record the decision, if any.
-    pub records: Records,
+    pub decision_storage: DecisionStorage,
 }
 
 /// The error for a transaction that cannot commit atomically. Lists the writing participants that cannot prepare.
@@ -48,32 +48,34 @@ pub struct CannotPrepare(pub Vec<ParticipantId>);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Plan {
     /// No participant wrote.
-    Nothing,
+    ReadOnly,
     /// One participant wrote and commits in one phase.
     OnePhase(ParticipantId),
     /// All writers prepare, and the decision is recorded in a separate write.
-    Prepared,
+    TwoPhase,
     /// All writers except this one prepare. Its commit records the decision.
-    LastAgent(ParticipantId, Records),
+    LastAgent(ParticipantId, DecisionStorage),
 }
 
 impl Plan {
     pub(super) fn of(participants: &[Participant]) -> Result<Plan, CannotPrepare> {
-        let writers = || participants.iter().filter(|p| p.work == Work::Wrote);
+        let writers = || participants.iter().filter(|p| p.access == BranchAccess::Wrote);
         if let Some(only) = writers().next()
             && writers().count() == 1
         {
             return Ok(Plan::OnePhase(only.id));
         }
-        let unable: Vec<&Participant> = writers().filter(|p| !p.prepares).collect();
+        let unable: Vec<&Participant> = writers().filter(|p| !p.can_prepare).collect();
         match unable.as_slice() {
-            [] => Ok(match writers().find(|p| p.records == Records::Log) {
+            [] => Ok(match writers().find(|p| p.decision_storage == DecisionStorage::Log) {
                 // This saves the participant's prepare and a separate write for the decision.
-                Some(holder) => Plan::LastAgent(holder.id, Records::Log),
-                None if writers().next().is_none() => Plan::Nothing,
-                None => Plan::Prepared,
+                Some(holder) => Plan::LastAgent(holder.id, DecisionStorage::Log),
+                None if writers().next().is_none() => Plan::ReadOnly,
+                None => Plan::TwoPhase,
             }),
-            [last] if last.records != Records::Nowhere => Ok(Plan::LastAgent(last.id, last.records)),
+            [last] if last.decision_storage != DecisionStorage::Unsupported => {
+                Ok(Plan::LastAgent(last.id, last.decision_storage))
+            }
             _ => Err(CannotPrepare(unable.iter().map(|p| p.id).collect())),
         }
     }
@@ -83,39 +85,39 @@ impl Plan {
 mod tests {
     use super::*;
 
-    fn participant(id: u32, work: Work, prepares: bool, records: Records) -> Participant {
-        Participant { id: ParticipantId(id), work, prepares, records }
+    fn participant(id: u32, access: BranchAccess, can_prepare: bool, decision_storage: DecisionStorage) -> Participant {
+        Participant { id: ParticipantId(id), access, can_prepare, decision_storage }
     }
 
     #[test]
-    fn the_form_follows_from_who_wrote_and_what_they_can() {
-        let reader = participant(1, Work::Read, false, Records::Nowhere);
-        let stock = |id| participant(id, Work::Wrote, true, Records::Nowhere);
-        let bare = |id| participant(id, Work::Wrote, false, Records::Nowhere);
-        let log = |prepares| participant(8, Work::Wrote, prepares, Records::Log);
-        let ledger = |id, prepares| participant(id, Work::Wrote, prepares, Records::Ledger);
+    fn chooses_plan_from_writers_and_their_capabilities() {
+        let reader = participant(1, BranchAccess::Read, false, DecisionStorage::Unsupported);
+        let stock = |id| participant(id, BranchAccess::Wrote, true, DecisionStorage::Unsupported);
+        let bare = |id| participant(id, BranchAccess::Wrote, false, DecisionStorage::Unsupported);
+        let log = |prepares| participant(8, BranchAccess::Wrote, prepares, DecisionStorage::Log);
+        let ledger = |id, prepares| participant(id, BranchAccess::Wrote, prepares, DecisionStorage::Ledger);
         let last = |id, records| Ok(Plan::LastAgent(ParticipantId(id), records));
-        let refused = |ids: &[u32]| Err(CannotPrepare(ids.iter().copied().map(ParticipantId).collect()));
+        let rejected = |ids: &[u32]| Err(CannotPrepare(ids.iter().copied().map(ParticipantId).collect()));
 
-        assert_eq!(Plan::of(&[]), Ok(Plan::Nothing));
-        assert_eq!(Plan::of(&[reader]), Ok(Plan::Nothing));
+        assert_eq!(Plan::of(&[]), Ok(Plan::ReadOnly));
+        assert_eq!(Plan::of(&[reader]), Ok(Plan::ReadOnly));
         assert_eq!(Plan::of(&[reader, bare(2)]), Ok(Plan::OnePhase(ParticipantId(2))), "one writer need not prepare");
-        assert_eq!(Plan::of(&[stock(2), stock(3)]), Ok(Plan::Prepared));
+        assert_eq!(Plan::of(&[stock(2), stock(3)]), Ok(Plan::TwoPhase));
         assert_eq!(
             Plan::of(&[stock(2), ledger(3, true)]),
-            Ok(Plan::Prepared),
+            Ok(Plan::TwoPhase),
             "a ledger is used only if its participant cannot prepare"
         );
-        assert_eq!(Plan::of(&[stock(2), log(true)]), last(8, Records::Log));
-        assert_eq!(Plan::of(&[stock(2), log(false)]), last(8, Records::Log));
-        assert_eq!(Plan::of(&[stock(2), ledger(3, false)]), last(3, Records::Ledger));
-        assert_eq!(Plan::of(&[log(true), ledger(3, false)]), last(3, Records::Ledger));
+        assert_eq!(Plan::of(&[stock(2), log(true)]), last(8, DecisionStorage::Log));
+        assert_eq!(Plan::of(&[stock(2), log(false)]), last(8, DecisionStorage::Log));
+        assert_eq!(Plan::of(&[stock(2), ledger(3, false)]), last(3, DecisionStorage::Ledger));
+        assert_eq!(Plan::of(&[log(true), ledger(3, false)]), last(3, DecisionStorage::Ledger));
         assert_eq!(
             Plan::of(&[stock(2), bare(3)]),
-            refused(&[3]),
+            rejected(&[3]),
             "without a record, the outcome of its commit could not be determined"
         );
-        assert_eq!(Plan::of(&[stock(2), ledger(3, false), ledger(4, false)]), refused(&[3, 4]));
-        assert_eq!(Plan::of(&[log(false), ledger(3, false)]), refused(&[8, 3]));
+        assert_eq!(Plan::of(&[stock(2), ledger(3, false), ledger(4, false)]), rejected(&[3, 4]));
+        assert_eq!(Plan::of(&[log(false), ledger(3, false)]), rejected(&[8, 3]));
     }
 }

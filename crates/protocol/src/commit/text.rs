@@ -5,20 +5,20 @@ use atoll_model::{Error, ErrorKind, ParticipantId};
 use std::fmt;
 use std::time::Duration;
 
-pub(super) fn lost(name: &str) -> Error {
+pub(super) fn participant_lost(name: &str) -> Error {
     Error::new(
         ErrorKind::SiteUnavailable,
         format!("lost connection to {name} before the commit decision; transaction rolled back"),
     )
 }
 
-pub(super) fn no_votes(silent: impl Iterator<Item = String>, timeout: Duration) -> Error {
-    let silent: Vec<String> = silent.collect();
-    let message = format!("no vote from {} within {timeout:?}; transaction rolled back", silent.join(", "));
+pub(super) fn vote_timeout(unresponsive: impl Iterator<Item = String>, timeout: Duration) -> Error {
+    let unresponsive: Vec<String> = unresponsive.collect();
+    let message = format!("no vote from {} within {timeout:?}; transaction rolled back", unresponsive.join(", "));
     Error::new(ErrorKind::SiteUnavailable, message)
 }
 
-pub(super) fn not_admitted(timeout: Duration) -> Error {
+pub(super) fn admission_timeout(timeout: Duration) -> Error {
     Error::new(
         ErrorKind::LockTimeout,
         format!("commit timed out after waiting {timeout:?} for concurrent reads; transaction rolled back"),
@@ -29,13 +29,13 @@ pub(super) fn not_recorded() -> Error {
     Error::new(ErrorKind::Io, "could not record the commit decision; transaction rolled back")
 }
 
-pub(super) fn unknown() -> Error {
+pub(super) fn outcome_unknown() -> Error {
     Error::new(ErrorKind::StatementCompletionUnknown, "could not determine whether the transaction committed")
         .hint("Check whether the transaction took effect before retrying it.")
         .indeterminate()
 }
 
-pub(super) fn finished_elsewhere() -> Error {
+pub(super) fn resolved_externally() -> Error {
     Error::new(
         ErrorKind::StatementCompletionUnknown,
         "transaction committed, but one of its branches was resolved externally",
@@ -57,17 +57,17 @@ impl fmt::Display for Effect {
                 with.map_or(Ok(()), |p| write!(f, " with the branch at {p}"))?;
                 decision.ledger.map_or(Ok(()), |p| write!(f, ", in the ledger of {p}"))
             }
-            Effect::AskLog(_) => write!(f, "ask log"),
+            Effect::QueryLog(_) => write!(f, "ask log"),
             Effect::Commit(p) => write!(f, "commit {p}"),
             Effect::Abort(p) => write!(f, "abort {p}"),
             Effect::Applied(p) => write!(f, "applied {p}"),
             Effect::Withdraw => write!(f, "withdraw"),
-            Effect::Answer(Ok(committed)) if committed.pending.is_empty() => write!(f, "answer committed"),
-            Effect::Answer(Ok(committed)) => write!(f, "answer committed, pending at {}", list(&committed.pending)),
-            Effect::Answer(Err(error)) => write!(f, "answer {} {error}", error.kind().sqlstate()),
-            Effect::FinishedElsewhere(p) => write!(f, "finished elsewhere {p}"),
+            Effect::Respond(Ok(committed)) if committed.pending.is_empty() => write!(f, "answer committed"),
+            Effect::Respond(Ok(committed)) => write!(f, "answer committed, pending at {}", list(&committed.pending)),
+            Effect::Respond(Err(error)) => write!(f, "answer {} {error}", error.kind().sqlstate()),
+            Effect::ResolvedExternally(p) => write!(f, "finished elsewhere {p}"),
             Effect::Sweep(p) => write!(f, "sweep {p}"),
-            Effect::Forget(_) => write!(f, "forget"),
+            Effect::DeleteDecision(_) => write!(f, "forget"),
             Effect::Done => write!(f, "done"),
         }
     }

@@ -68,7 +68,7 @@ pub struct Proposal {
 
 impl Register {
     /// Applies a proposal to a register. Returns true if the register had the expected value and was changed.
-    pub fn change(register: &mut Option<Register>, proposal: &Proposal) -> bool {
+    pub fn compare_and_set(register: &mut Option<Register>, proposal: &Proposal) -> bool {
         let takes_effect = *register == proposal.expected;
         if takes_effect {
             *register = Some(proposal.value);
@@ -78,7 +78,7 @@ impl Register {
 
     /// Returns true if this holder took over after the lease of `last` expired, rather than by a handover or by a
     /// restart of the same node.
-    fn has_waited_for(&self, last: Option<Register>) -> bool {
+    fn took_over_after_expiry(&self, last: Option<Register>) -> bool {
         let follows = match last {
             None => self.epoch == 1,
             Some(last) => self.epoch == last.epoch + 1 && self.holder.node != last.holder.node,
@@ -125,18 +125,18 @@ pub struct Skew(u32);
 /// The error for a clock skew that is too large for leases.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("clock skew of {0} ppm is too large for leases (maximum is {max} ppm)", max = Skew::MAX_PPM)]
-pub struct BadSkew(pub u32);
+pub struct SkewTooLarge(pub u32);
 
 impl Skew {
     /// The largest accepted skew. At this value, other nodes wait for three times the lease duration.
-    pub const MOST: u32 = 500_000;
+    pub const MAX_PPM: u32 = 500_000;
 
     /// Creates a skew from parts per million.
     ///
     /// # Errors
     /// Fails if the value exceeds [`Skew::MAX_PPM`].
-    pub fn new(millionths: u32) -> Result<Skew, BadSkew> {
-        if millionths <= Self::MOST { Ok(Skew(millionths)) } else { Err(BadSkew(millionths)) }
+    pub fn new(millionths: u32) -> Result<Skew, SkewTooLarge> {
+        if millionths <= Self::MAX_PPM { Ok(Skew(millionths)) } else { Err(SkewTooLarge(millionths)) }
     }
 
     /// Returns the skew in parts per million.
@@ -148,7 +148,7 @@ impl Skew {
 impl Options {
     /// Returns how long other nodes wait before a takeover: (1 + skew) / (1 − skew) times the lease, plus 2 ms because
     /// times are truncated to milliseconds.
-    pub fn wait(&self) -> Duration {
+    pub fn takeover_wait(&self) -> Duration {
         let skew = u64::from(self.skew.0);
         let lease = self.lease.as_millis() as u64;
         Duration::from_millis((lease * (1_000_000 + skew)).div_ceil(1_000_000 - skew) + 2)
@@ -167,11 +167,11 @@ pub enum Input {
     /// The response to [`Effect::Nominate`].
     Nominated {
         /// The ID of the request. Responses to earlier requests are ignored.
-        question: u64,
+        request_id: u64,
         /// The nominated node, if any.
         nominee: Option<NodeId>,
         /// The delay after which this node should propose itself, if it should.
-        stands_after: Option<Duration>,
+        candidacy_delay: Option<Duration>,
     },
     /// Starts a graceful handover to the given successor. Ignored if this node is not the holder.
     HandOver(Incarnation),
@@ -179,13 +179,13 @@ pub enum Input {
     CaughtUp(Incarnation),
     /// The holder's work in the given epoch was interrupted and must restart in a new epoch. Ignored if this node does
     /// not hold that epoch.
-    BrokenOff(u64),
+    Interrupted(u64),
 }
 
 impl Input {
     /// Builds the input for node `me` from the nomination that was made for a request.
-    pub fn nominated(question: u64, nomination: &Nomination, me: NodeId) -> Input {
-        Input::Nominated { question, nominee: nomination.nominee(), stands_after: nomination.stands_after(me) }
+    pub fn nominated(request_id: u64, nomination: &Nomination, me: NodeId) -> Input {
+        Input::Nominated { request_id, nominee: nomination.nominee(), candidacy_delay: nomination.candidacy_delay(me) }
     }
 }
 
@@ -209,9 +209,9 @@ pub enum Effect {
     /// Nominate a node, because there is no holder.
     Nominate {
         /// The sequence number of this request.
-        question: u64,
+        request_id: u64,
         /// Nodes that were already nominated for this vacancy and did not take over.
-        without: BTreeSet<NodeId>,
+        excluded: BTreeSet<NodeId>,
     },
     /// Bring the successor up to date. Response: [`Input::CaughtUp`].
     CatchUp(Incarnation),
@@ -234,31 +234,31 @@ pub struct Holder {
     /// The epoch in which this node's lease expired or its work was interrupted. The node never resumes that epoch,
     /// because work authorized in it may still be in flight.
     lapsed: Option<u64>,
-    renew: Time,
-    pending: Option<Pending>,
-    succession: Succession,
+    renew_at: Time,
+    pending: Option<PendingProposal>,
+    handover: HandoverState,
     vacancy: Vacancy,
     /// The number of nomination requests so far.
-    questions: u64,
+    nomination_requests: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Pending {
+struct PendingProposal {
     proposal: Proposal,
-    first: Time,
-    again: Time,
+    first_sent_at: Time,
+    retry_at: Time,
 }
 
 /// The state of a graceful handover.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Succession {
+enum HandoverState {
     None,
     CatchingUp {
         successor: Incarnation,
         by: Time,
     },
     /// This node has stopped acting as the holder and will not resume in this epoch.
-    Passing {
+    Transferring {
         successor: Incarnation,
     },
 }
@@ -266,10 +266,10 @@ enum Succession {
 /// The progress of filling a vacant role.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Vacancy {
-    nominate: Option<Time>,
-    stand: Option<Time>,
+    nominate_at: Option<Time>,
+    propose_at: Option<Time>,
     nominee: Option<NodeId>,
-    passed: BTreeSet<NodeId>,
+    skipped: BTreeSet<NodeId>,
 }
 
 impl Holder {
@@ -281,13 +281,13 @@ impl Holder {
             register,
             applied: now,
             lease: None,
-            grace: if register.is_some() { now + options.wait() } else { now },
+            grace: if register.is_some() { now + options.takeover_wait() } else { now },
             lapsed: None,
-            renew: now,
+            renew_at: now,
             pending: None,
-            succession: Succession::None,
+            handover: HandoverState::None,
             vacancy: Vacancy::default(),
-            questions: 0,
+            nomination_requests: 0,
         }
     }
 
@@ -299,20 +299,20 @@ impl Holder {
             Input::Tick => {}
             Input::Applied(register) => self.applied(now, Duration::ZERO, register, &mut out),
             Input::AppliedLate(register, age) => self.applied(now, age, register, &mut out),
-            Input::Nominated { question, nominee, stands_after } => {
-                self.nominated(now, question, nominee, stands_after);
+            Input::Nominated { request_id, nominee, candidacy_delay } => {
+                self.nominated(now, request_id, nominee, candidacy_delay);
             }
             Input::HandOver(successor) => {
-                if self.holds(now).is_some() && successor != self.me && self.succession == Succession::None {
-                    self.succession = Succession::CatchingUp { successor, by: now + self.options.handover };
+                if self.held_epoch(now).is_some() && successor != self.me && self.handover == HandoverState::None {
+                    self.handover = HandoverState::CatchingUp { successor, by: now + self.options.handover };
                     out.push(Effect::CatchUp(successor));
                 }
             }
             Input::CaughtUp(successor) => self.caught_up(now, successor, &mut out),
-            Input::BrokenOff(epoch) => {
-                if self.holds(now) == Some(epoch) {
+            Input::Interrupted(epoch) => {
+                if self.held_epoch(now) == Some(epoch) {
                     self.lapse(&mut out);
-                    self.renew = now;
+                    self.renew_at = now;
                 }
             }
         }
@@ -321,7 +321,7 @@ impl Holder {
     }
 
     /// Returns the epoch if this node currently holds a valid lease. Call this before each action as the holder.
-    pub fn holds(&self, now: Time) -> Option<u64> {
+    pub fn held_epoch(&self, now: Time) -> Option<u64> {
         let register = self.register.filter(|register| register.holder == self.me)?;
         self.lease.filter(|until| now < *until).map(|_| register.epoch)
     }
@@ -346,19 +346,19 @@ impl Holder {
 
     /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
-        let handover = match self.succession {
-            Succession::CatchingUp { by, .. } => Some(by),
-            Succession::None | Succession::Passing { .. } => None,
+        let handover = match self.handover {
+            HandoverState::CatchingUp { by, .. } => Some(by),
+            HandoverState::None | HandoverState::Transferring { .. } => None,
         };
         let next = match &self.pending {
-            Some(pending) => Some(pending.again),
-            None if self.is_mine() => Some(self.renew),
-            None => self.vacancy.stand.or(self.vacancy.nominate).or(Some(self.vacant_at())),
+            Some(pending) => Some(pending.retry_at),
+            None if self.is_registered_holder() => Some(self.renew_at),
+            None => self.vacancy.propose_at.or(self.vacancy.nominate_at).or(Some(self.vacant_at())),
         };
         [self.lease, handover, next].into_iter().flatten().min()
     }
 
-    fn is_mine(&self) -> bool {
+    fn is_registered_holder(&self) -> bool {
         self.register.is_some_and(|register| register.holder == self.me)
     }
 
@@ -367,7 +367,7 @@ impl Holder {
     pub fn vacant_at(&self) -> Time {
         match &self.register {
             Some(Register { holder, .. }) if holder.node != self.me.node || holder.run >= self.me.run => {
-                self.applied + self.options.wait()
+                self.applied + self.options.takeover_wait()
             }
             // There has been no holder, or the holder was an earlier incarnation of this node.
             _ => self.applied,
@@ -375,7 +375,7 @@ impl Holder {
     }
 
     fn applied(&mut self, now: Time, age: Duration, register: Register, out: &mut Vec<Effect>) {
-        if self.register.is_some_and(|known| !register.is_later_than(&known)) {
+        if self.register.is_some_and(|current| !register.is_later_than(&current)) {
             return;
         }
         let own = self.pending.take().filter(|pending| pending.proposal.value == register);
@@ -385,48 +385,49 @@ impl Holder {
         let same_epoch = before.is_some_and(|before| before.epoch == register.epoch);
         if !same_epoch {
             self.stop(before, out);
-            self.succession = Succession::None;
-            let over = if register.has_waited_for(before) { Duration::ZERO } else { self.options.wait() };
-            self.grace = self.applied + over;
+            self.handover = HandoverState::None;
+            let grace_period =
+                if register.took_over_after_expiry(before) { Duration::ZERO } else { self.options.takeover_wait() };
+            self.grace = self.applied + grace_period;
         }
         if register.holder != self.me {
             return;
         }
-        if let Succession::Passing { successor } = self.succession {
-            return self.pass_on(now, successor, out);
+        if let HandoverState::Transferring { successor } = self.handover {
+            return self.propose_handover(now, successor, out);
         }
-        self.renew = now;
+        self.renew_at = now;
         let Some(own) = own.filter(|_| self.lapsed != Some(register.epoch)) else { return };
-        let until = own.first + self.options.lease;
+        let until = own.first_sent_at + self.options.lease;
         if now < until {
-            self.renew = own.first + self.options.lease / 3;
+            self.renew_at = own.first_sent_at + self.options.lease / 3;
             if self.lease.replace(until).is_none() {
                 out.push(Effect::Begin { epoch: register.epoch });
             }
         }
     }
 
-    fn nominated(&mut self, now: Time, question: u64, nominee: Option<NodeId>, stands_after: Option<Duration>) {
+    fn nominated(&mut self, now: Time, request_id: u64, nominee: Option<NodeId>, candidacy_delay: Option<Duration>) {
         // Ignore a late response: the vacancy was filled or a newer request was sent.
-        if self.vacancy.nominate.is_none() || question != self.questions {
+        if self.vacancy.nominate_at.is_none() || request_id != self.nomination_requests {
             return;
         }
         if nominee.is_none() {
-            self.vacancy.passed.clear();
+            self.vacancy.skipped.clear();
         }
         self.vacancy.nominee = nominee;
-        self.vacancy.stand = stands_after.map(|after| now + after);
+        self.vacancy.propose_at = candidacy_delay.map(|after| now + after);
     }
 
     fn caught_up(&mut self, now: Time, successor: Incarnation, out: &mut Vec<Effect>) {
-        if matches!(self.succession, Succession::CatchingUp { successor: awaited, .. } if awaited == successor) {
+        if matches!(self.handover, HandoverState::CatchingUp { successor: awaited, .. } if awaited == successor) {
             self.stop(self.register, out);
-            self.succession = Succession::Passing { successor };
-            self.pass_on(now, successor, out);
+            self.handover = HandoverState::Transferring { successor };
+            self.propose_handover(now, successor, out);
         }
     }
 
-    fn pass_on(&mut self, now: Time, successor: Incarnation, out: &mut Vec<Effect>) {
+    fn propose_handover(&mut self, now: Time, successor: Incarnation, out: &mut Vec<Effect>) {
         if let Some(register) = self.register {
             let epoch = register.epoch + 1;
             self.propose(now, Register { epoch, holder: successor, renewal: 0, proposed_by: self.me }, out);
@@ -435,7 +436,7 @@ impl Holder {
 
     fn propose(&mut self, now: Time, value: Register, out: &mut Vec<Effect>) {
         let proposal = Proposal { expected: self.register, value };
-        self.pending = Some(Pending { proposal, first: now, again: now + self.options.retry });
+        self.pending = Some(PendingProposal { proposal, first_sent_at: now, retry_at: now + self.options.retry });
         out.push(Effect::Propose(proposal));
     }
 
@@ -458,19 +459,19 @@ impl Holder {
     }
 
     fn tick(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if let Succession::CatchingUp { successor, by } = self.succession
+        if let HandoverState::CatchingUp { successor, by } = self.handover
             && by <= now
         {
-            self.succession = Succession::None;
+            self.handover = HandoverState::None;
             out.push(Effect::HandOverFailed(successor));
         }
         if let Some(pending) = &mut self.pending {
-            if pending.again <= now {
-                pending.again = now + self.options.retry;
+            if pending.retry_at <= now {
+                pending.retry_at = now + self.options.retry;
                 out.push(Effect::Propose(pending.proposal));
             }
         } else if let Some(register) = self.register.filter(|register| register.holder == self.me) {
-            if self.renew <= now {
+            if self.renew_at <= now {
                 let (epoch, renewal) = match self.lapsed == Some(register.epoch) {
                     true => (register.epoch + 1, 0),
                     false => (register.epoch, register.renewal + 1),
@@ -483,16 +484,16 @@ impl Holder {
     }
 
     fn fill_vacancy(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if self.vacancy.stand.is_some_and(|stand| stand <= now) {
+        if self.vacancy.propose_at.is_some_and(|stand| stand <= now) {
             let epoch = self.register.map_or(1, |register| register.epoch + 1);
             self.propose(now, Register { epoch, holder: self.me, renewal: 0, proposed_by: self.me }, out);
-        } else if self.vacancy.stand.is_none() && self.vacancy.nominate.is_none_or(|nominate| nominate <= now) {
+        } else if self.vacancy.propose_at.is_none() && self.vacancy.nominate_at.is_none_or(|nominate| nominate <= now) {
             // The previous nominee did not take over in time.
             let nominee = self.vacancy.nominee.take();
-            self.vacancy.passed.extend(nominee.filter(|nominee| *nominee != self.me.node));
-            self.vacancy.nominate = Some(now + self.options.lease);
-            self.questions += 1;
-            out.push(Effect::Nominate { question: self.questions, without: self.vacancy.passed.clone() });
+            self.vacancy.skipped.extend(nominee.filter(|nominee| *nominee != self.me.node));
+            self.vacancy.nominate_at = Some(now + self.options.lease);
+            self.nomination_requests += 1;
+            out.push(Effect::Nominate { request_id: self.nomination_requests, excluded: self.vacancy.skipped.clone() });
         }
     }
 }
@@ -503,18 +504,18 @@ mod tests {
 
     /// A wait measured on the fastest allowed clock ends after a lease measured on the slowest allowed clock.
     #[test]
-    fn others_wait_for_longer_than_a_lease_by_whichever_clocks_that_are_taken() {
-        for millionths in [0, 100, 10_000, 200_000, Skew::MOST] {
+    fn takeover_wait_exceeds_lease_for_every_accepted_skew() {
+        for millionths in [0, 100, 10_000, 200_000, Skew::MAX_PPM] {
             let options = Options { skew: Skew(millionths), ..Options::default() };
-            let (wait, lease) = (options.wait().as_secs_f64(), options.lease.as_secs_f64());
+            let (wait, lease) = (options.takeover_wait().as_secs_f64(), options.lease.as_secs_f64());
             let skew = f64::from(millionths) / 1e6;
             assert!(wait / (1.0 + skew) > lease / (1.0 - skew), "{millionths}");
         }
     }
 
     #[test]
-    fn clocks_that_are_too_wrong_are_refused() {
-        assert_eq!(Skew::new(Skew::MOST).map(Skew::millionths), Ok(500_000));
-        assert_eq!(Skew::new(500_001), Err(BadSkew(500_001)));
+    fn rejects_excessive_skew() {
+        assert_eq!(Skew::new(Skew::MAX_PPM).map(Skew::millionths), Ok(500_000));
+        assert_eq!(Skew::new(500_001), Err(SkewTooLarge(500_001)));
     }
 }

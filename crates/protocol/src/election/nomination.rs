@@ -39,7 +39,7 @@ pub enum Policy {
 pub const OUTAGE: Duration = Duration::from_secs(3);
 
 /// Cap on a node's load, in thousandths of its capacity. At full load, the queueing delay would be infinite.
-const BUSIEST: u16 = 950;
+const MAX_LOAD: u16 = 950;
 
 /// A replica's position in the log. Positions are ordered by epoch, then by index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
@@ -82,15 +82,15 @@ impl Candidate {
 
 /// The inputs of a nomination.
 #[derive(Clone, Debug)]
-pub struct Question<'a> {
+pub struct NominationRequest<'a> {
     /// The policy to apply.
     pub policy: Policy,
     /// The nodes to choose from.
     pub candidates: &'a [Candidate],
     /// The current holder, unless it is being replaced because it failed.
-    pub sitting: Option<NodeId>,
+    pub incumbent: Option<NodeId>,
     /// Nodes that were already nominated for this vacancy and did not take over.
-    pub without: &'a BTreeSet<NodeId>,
+    pub excluded: &'a BTreeSet<NodeId>,
     /// The number of nodes that must store an entry to commit it.
     pub quorum: usize,
     /// For `raft`: a random seed that differs for each call and each node.
@@ -109,7 +109,7 @@ pub struct Nomination {
     /// The nominee, or the reason why there is none.
     pub outcome: Outcome,
     /// The score of each candidate.
-    pub candidates: Vec<Scored>,
+    pub candidates: Vec<ScoredCandidate>,
 }
 
 /// The outcome of a nomination.
@@ -133,7 +133,7 @@ pub enum Outcome {
 
 /// A candidate and its score.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Scored {
+pub struct ScoredCandidate {
     /// The node.
     pub node: NodeId,
     /// The score, or the reason why the node is not eligible.
@@ -168,19 +168,19 @@ pub enum Score {
 
 impl Nomination {
     /// Scores the candidates and chooses a nominee.
-    pub fn of(question: &Question<'_>) -> Nomination {
-        let candidates: Vec<Scored> = question
+    pub fn of(request: &NominationRequest<'_>) -> Nomination {
+        let candidates: Vec<ScoredCandidate> = request
             .candidates
             .iter()
-            .map(|candidate| Scored { node: candidate.node, score: question.score(candidate) })
+            .map(|candidate| ScoredCandidate { node: candidate.node, score: request.score(candidate) })
             .collect();
-        let alive = question.living().count();
-        let outcome = if alive < question.quorum {
-            Outcome::TooFew { alive, quorum: question.quorum }
+        let alive = request.live_candidates().count();
+        let outcome = if alive < request.quorum {
+            Outcome::TooFew { alive, quorum: request.quorum }
         } else {
-            question.choose(&candidates)
+            request.choose(&candidates)
         };
-        Nomination { policy: question.policy, outcome, candidates }
+        Nomination { policy: request.policy, outcome, candidates }
     }
 
     /// Returns the node that should be the holder, if any.
@@ -193,7 +193,7 @@ impl Nomination {
 
     /// Returns the delay after which node `me` should propose itself, or `None` if it should not. With `raft`, every
     /// eligible node does so after its own random timeout.
-    pub fn stands_after(&self, me: NodeId) -> Option<Duration> {
+    pub fn candidacy_delay(&self, me: NodeId) -> Option<Duration> {
         match (self.policy, self.outcome) {
             (_, Outcome::TooFew { .. } | Outcome::Nobody) => None,
             (Policy::Raft, Outcome::Nominated(_)) => {
@@ -221,20 +221,20 @@ impl Score {
     }
 }
 
-impl Question<'_> {
-    fn living(&self) -> impl Iterator<Item = &Candidate> {
+impl NominationRequest<'_> {
+    fn live_candidates(&self) -> impl Iterator<Item = &Candidate> {
         self.candidates.iter().filter(|candidate| candidate.state == State::Alive)
     }
 
     fn score(&self, candidate: &Candidate) -> Score {
-        let latest = self.living().map(|candidate| candidate.position).max().unwrap_or_default();
+        let latest = self.live_candidates().map(|candidate| candidate.position).max().unwrap_or_default();
         if candidate.state != State::Alive {
             return Score::NotAlive(candidate.state);
         }
         if candidate.position < latest {
             return Score::OutOfDate { latest };
         }
-        if self.without.contains(&candidate.node) {
+        if self.excluded.contains(&candidate.node) {
             return Score::PassedOver;
         }
         match self.policy {
@@ -244,35 +244,36 @@ impl Question<'_> {
         }
     }
 
-    fn choose(&self, candidates: &[Scored]) -> Outcome {
+    fn choose(&self, candidates: &[ScoredCandidate]) -> Outcome {
         let ranked = candidates.iter().filter_map(|scored| Some((scored.score.rank()?, scored.node)));
         let Some((best, node)) = ranked.clone().min() else { return Outcome::Nobody };
-        let sitting = self.sitting.and_then(|sitting| ranked.clone().find(|(_, node)| *node == sitting));
-        let Some((rank, sitting)) = sitting else { return Outcome::Nominated(node) };
+        let incumbent = self.incumbent.and_then(|incumbent| ranked.clone().find(|(_, node)| *node == incumbent));
+        let Some((rank, incumbent)) = incumbent else { return Outcome::Nominated(node) };
         let stays = match self.policy {
             Policy::Raft => true,
-            Policy::Bully => sitting == node,
+            Policy::Bully => incumbent == node,
             Policy::Seer => rank * 100 <= best * (100 + i128::from(self.margin)),
         };
-        if stays { Outcome::Stays(sitting) } else { Outcome::Nominated(node) }
+        if stays { Outcome::Stays(incumbent) } else { Outcome::Nominated(node) }
     }
 
     fn timeout(&self, node: NodeId) -> Duration {
-        let (least, most) = self.timeouts;
-        let range = most.saturating_sub(least).as_micros().max(1);
-        let drawn = u128::from(mix(self.random ^ mix(u64::from(node.0)))) % range;
-        least + Duration::from_micros(drawn as u64)
+        let (min, max) = self.timeouts;
+        let range = max.saturating_sub(min).as_micros().max(1);
+        let offset = u128::from(mix(self.random ^ mix(u64::from(node.0)))) % range;
+        min + Duration::from_micros(offset as u64)
     }
 
     fn commit_delay(&self, candidate: &Candidate) -> Duration {
-        let others = self.living().filter(|other| other.node != candidate.node);
-        let mut answers: Vec<Duration> =
-            others.map(|other| self.round_trip(candidate, other).saturating_add(busy_apply(other))).collect();
-        answers.sort_unstable();
+        let others = self.live_candidates().filter(|other| other.node != candidate.node);
+        let mut ack_delays: Vec<Duration> = others
+            .map(|other| self.round_trip(candidate, other).saturating_add(apply_time_under_load(other)))
+            .collect();
+        ack_delays.sort_unstable();
         // The candidate itself counts toward the quorum.
         let needed = self.quorum.saturating_sub(1);
-        let answered = needed.checked_sub(1).and_then(|last| answers.get(last)).copied().unwrap_or_default();
-        answered.max(busy_apply(candidate))
+        let quorum_delay = needed.checked_sub(1).and_then(|last| ack_delays.get(last)).copied().unwrap_or_default();
+        quorum_delay.max(apply_time_under_load(candidate))
     }
 
     /// Returns the round-trip time measured by either node. If neither has a measurement, assumes the largest one of
@@ -286,8 +287,8 @@ impl Question<'_> {
 
 /// Returns the apply time adjusted for load. The inputs are self-reported and unbounded, so the arithmetic must not
 /// panic.
-fn busy_apply(candidate: &Candidate) -> Duration {
-    candidate.apply.saturating_mul(1000) / u32::from(1000 - candidate.load.min(BUSIEST))
+fn apply_time_under_load(candidate: &Candidate) -> Duration {
+    candidate.apply.saturating_mul(1000) / u32::from(1000 - candidate.load.min(MAX_LOAD))
 }
 
 fn crash_delay(candidate: &Candidate) -> Duration {

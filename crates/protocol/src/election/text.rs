@@ -80,10 +80,12 @@ impl fmt::Display for Effect {
             Effect::Propose(proposal) => write!(f, "propose {proposal}"),
             Effect::Begin { epoch } => write!(f, "begin epoch {epoch}"),
             Effect::Stop { epoch } => write!(f, "stop epoch {epoch}"),
-            Effect::Nominate { question, without } if without.is_empty() => write!(f, "question {question}: nominate"),
-            Effect::Nominate { question, without } => {
-                let without: Vec<String> = without.iter().map(ToString::to_string).collect();
-                write!(f, "question {question}: nominate without {}", without.join(", "))
+            Effect::Nominate { request_id, excluded } if excluded.is_empty() => {
+                write!(f, "question {request_id}: nominate")
+            }
+            Effect::Nominate { request_id, excluded } => {
+                let excluded: Vec<String> = excluded.iter().map(ToString::to_string).collect();
+                write!(f, "question {request_id}: nominate without {}", excluded.join(", "))
             }
             Effect::CatchUp(run) => write!(f, "have {}-{} catch up", run.node, run.run),
             Effect::HandOverFailed(run) => write!(f, "{}-{} did not catch up", run.node, run.run),

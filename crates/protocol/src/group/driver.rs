@@ -10,7 +10,7 @@
 //! - A failed request is always followed by a seal.
 //! - A voter is rebuilt only if the next driver can start without it, or if this driver cannot commit otherwise.
 
-use super::{Epoch, History, Index, MemberLog, Rule, Standing};
+use super::{Epoch, History, Index, MemberLog, MemberRole, QuorumConfig};
 use atoll_model::SiteId;
 use std::collections::BTreeMap;
 
@@ -54,7 +54,7 @@ pub enum Request {
 
 /// The outcome of a request to a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum MemberResponse {
     /// The member has promised the driver's epoch.
     Sealed(MemberLog),
     /// The member has stored all batches up to this index.
@@ -73,7 +73,7 @@ pub enum Answer {
 pub struct Progress {
     stage: Stage,
     /// The member's last known role.
-    pub standing: Standing,
+    pub role: MemberRole,
     /// The last batch of the driver's log that the member has acknowledged.
     pub matched: Index,
     /// The last batch that the member has trimmed.
@@ -82,7 +82,7 @@ pub struct Progress {
     pub checkpoint: Index,
     /// True if the member's rows do not match the log. It stores batches and votes until it can be rebuilt, but serves
     /// no reads and is not used as a donor.
-    pub differs: bool,
+    pub diverged: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -90,7 +90,7 @@ enum Stage {
     #[default]
     Unsealed,
     /// A request failed, and the member has not been sealed again.
-    Lost,
+    Failed,
     Sealed(MemberLog),
     /// The member's log is a prefix of the driver's. Once a learner reaches `admission`, it has every batch that it may
     /// have acknowledged earlier.
@@ -109,7 +109,7 @@ impl Progress {
 
     /// Returns true if the member accepts new batches and counts toward their commit quorum.
     pub fn votes(&self) -> bool {
-        self.follows() && self.standing == Standing::Voter
+        self.follows() && self.role == MemberRole::Voter
     }
 
     /// Returns true if the member is being rebuilt.
@@ -119,12 +119,12 @@ impl Progress {
 
     /// Returns true if the member was sealed as a non-voter and has not started to catch up.
     pub fn lacks_data(&self) -> bool {
-        self.standing != Standing::Voter && matches!(self.stage, Stage::Sealed(_))
+        self.role != MemberRole::Voter && matches!(self.stage, Stage::Sealed(_))
     }
 
     /// Returns true if, by its last known state, the member would count toward a new driver's seal quorum.
     pub fn is_sealed_voter(&self) -> bool {
-        self.standing == Standing::Voter && matches!(self.stage, Stage::Sealed(_) | Stage::Aligned { .. })
+        self.role == MemberRole::Voter && matches!(self.stage, Stage::Sealed(_) | Stage::Aligned { .. })
     }
 
     /// Returns true if the batch may be readable from the member, now or after it is aligned.
@@ -133,31 +133,31 @@ impl Progress {
             Stage::Unsealed => true,
             Stage::Sealed(log) => log.trimmed < index && index <= log.last,
             Stage::Aligned { .. } => self.trimmed < index && index <= self.matched,
-            Stage::Lost | Stage::Rebuilding => false,
+            Stage::Failed | Stage::Rebuilding => false,
         }
     }
 
     fn rebuild(&mut self) {
-        *self = Progress { stage: Stage::Rebuilding, differs: self.differs, ..Progress::default() };
+        *self = Progress { stage: Stage::Rebuilding, diverged: self.diverged, ..Progress::default() };
     }
 }
 
 /// The log that the driver has adopted and extends.
 #[derive(Clone, Debug)]
-struct Log {
+struct AdoptedLog {
     history: History,
     /// The member whose log was adopted.
     adopted_from: SiteId,
     /// The first batch of this epoch.
-    opening: Index,
+    first_in_epoch: Index,
     last: Index,
     committed: Index,
 }
 
 /// A configuration change in progress.
 #[derive(Clone, Debug)]
-struct Change {
-    next: Rule,
+struct ConfigChange {
+    next: QuorumConfig,
     /// The first batch that needs a quorum of both configurations, or `None` while new members are still being built.
     joint_from: Option<Index>,
 }
@@ -166,23 +166,23 @@ struct Change {
 #[derive(Clone, Debug)]
 pub struct Driver {
     epoch: Epoch,
-    rule: Rule,
-    change: Option<Change>,
+    config: QuorumConfig,
+    change: Option<ConfigChange>,
     members: BTreeMap<SiteId, Progress>,
-    log: Option<Log>,
+    log: Option<AdoptedLog>,
     /// Batches up to this index are no longer retained for lagging members.
     expired: Index,
-    is_over: bool,
+    is_terminated: bool,
     /// The member whose log is adopted even without a quorum.
     survivor: Option<SiteId>,
 }
 
 impl Driver {
     /// Creates a driver that starts with the `stored` configuration and changes to the `wanted` one.
-    pub fn new(epoch: Epoch, stored: Rule, wanted: Rule) -> Driver {
+    pub fn new(epoch: Epoch, stored: QuorumConfig, wanted: QuorumConfig) -> Driver {
         let members = stored.members.union(&wanted.members).map(|member| (*member, Progress::default())).collect();
-        let change = (wanted != stored).then_some(Change { next: wanted, joint_from: None });
-        Driver { epoch, rule: stored, change, members, log: None, expired: 0, is_over: false, survivor: None }
+        let change = (wanted != stored).then_some(ConfigChange { next: wanted, joint_from: None });
+        Driver { epoch, config: stored, change, members, log: None, expired: 0, is_terminated: false, survivor: None }
     }
 
     /// Lets the driver adopt a log as soon as `survivor` is sealed as a voter, without a quorum. This can lose
@@ -197,8 +197,8 @@ impl Driver {
     }
 
     /// Returns the current configuration.
-    pub fn rule(&self) -> &Rule {
-        &self.rule
+    pub fn config(&self) -> &QuorumConfig {
+        &self.config
     }
 
     /// Returns the progress of a member, or `None` if the site is not a member.
@@ -209,8 +209,8 @@ impl Driver {
     /// Returns true if the driver must be replaced. That is the case if a later driver has started. It is also the case
     /// if the member whose log was adopted failed before that log was committed, and enough other members are available
     /// for a new driver. Without enough members, the driver waits for the failed one.
-    pub fn is_over(&self) -> bool {
-        self.is_over
+    pub fn is_terminated(&self) -> bool {
+        self.is_terminated
     }
 
     /// Returns the member whose log was adopted, if any. That member has the log up to the batch that was
@@ -242,7 +242,7 @@ impl Driver {
     /// Appends a batch to the log and returns its index. Returns `None` if no log has been adopted or the driver has
     /// terminated.
     pub fn propose(&mut self) -> Option<Index> {
-        let log = self.log.as_mut().filter(|_| !self.is_over)?;
+        let log = self.log.as_mut().filter(|_| !self.is_terminated)?;
         log.last += 1;
         Some(log.last)
     }
@@ -254,60 +254,63 @@ impl Driver {
     }
 
     /// Returns the next request for a member, if any.
-    pub fn next(&self, member: SiteId) -> Option<Request> {
-        let progress = self.members.get(&member).filter(|_| !self.is_over)?;
+    pub fn next_request(&self, member: SiteId) -> Option<Request> {
+        let progress = self.members.get(&member).filter(|_| !self.is_terminated)?;
         match (&progress.stage, &self.log) {
-            (Stage::Unsealed | Stage::Lost, _) => Some(Request::Seal),
+            (Stage::Unsealed | Stage::Failed, _) => Some(Request::Seal),
             (_, None) => None,
             _ if self.is_stranded(progress) => None,
             (Stage::Rebuilding, Some(log)) => Some(Request::Rebuild(log.history.clone())),
-            (Stage::Sealed(theirs), Some(log)) => {
-                Some(Request::Align { keep: log.agreement(theirs)?, history: log.history.clone() })
+            (Stage::Sealed(member_log), Some(log)) => {
+                Some(Request::Align { keep: log.common_prefix_end(member_log)?, history: log.history.clone() })
             }
-            (Stage::Aligned { admission }, Some(log)) => self.next_of_aligned(progress, *admission, log),
+            (Stage::Aligned { admission }, Some(log)) => self.next_request_for_aligned(progress, *admission, log),
         }
     }
 
-    fn next_of_aligned(&self, progress: &Progress, admission: Index, log: &Log) -> Option<Request> {
-        if progress.standing == Standing::Learner && progress.matched >= admission {
+    fn next_request_for_aligned(&self, progress: &Progress, admission: Index, log: &AdoptedLog) -> Option<Request> {
+        if progress.role == MemberRole::Learner && progress.matched >= admission {
             return Some(Request::Admit);
         }
         let append =
             (progress.matched < log.last).then_some(Request::Append { first: progress.matched + 1, last: log.last });
-        let spare = self.spare().min(progress.checkpoint).min(progress.matched);
+        let trimmable = self.trimmable_index().min(progress.checkpoint).min(progress.matched);
         // Trim periodically even if the member always has batches to append.
-        let is_due = spare > progress.trimmed && (append.is_none() || spare - progress.trimmed >= Self::TRIM);
-        if is_due { Some(Request::Trim(spare)) } else { append }
+        let is_due =
+            trimmable > progress.trimmed && (append.is_none() || trimmable - progress.trimmed >= Self::TRIM_THRESHOLD);
+        if is_due { Some(Request::Trim(trimmable)) } else { append }
     }
 
     /// Number of trimmable batches at which trimming takes priority over appending.
-    pub const TRIM: Index = 1024;
+    pub const TRIM_THRESHOLD: Index = 1024;
 
     /// Processes the response to a member's latest request.
-    pub fn answered(&mut self, member: SiteId, request: &Request, answer: Answer) {
+    pub fn handle_response(&mut self, member: SiteId, request: &Request, response: MemberResponse) {
         let Some(progress) = self.members.get_mut(&member) else { return };
-        match (request, answer) {
-            (_, Answer::Fenced) => self.is_over = true,
-            (Request::Seal, Answer::Sealed(theirs)) => {
-                (progress.standing, progress.trimmed, progress.matched) = (theirs.standing, theirs.trimmed, 0);
-                progress.checkpoint = progress.checkpoint.min(theirs.last).max(theirs.trimmed);
-                progress.stage = Stage::Sealed(theirs);
+        match (request, response) {
+            (_, MemberResponse::Fenced) => self.is_terminated = true,
+            (Request::Seal, MemberResponse::Sealed(member_log)) => {
+                (progress.role, progress.trimmed, progress.matched) = (member_log.standing, member_log.trimmed, 0);
+                progress.checkpoint = progress.checkpoint.min(member_log.last).max(member_log.trimmed);
+                progress.stage = Stage::Sealed(member_log);
             }
             // This also applies before a `Rebuild`, because only a seal prevents the failed request from executing
             // after the rebuild.
-            (_, Answer::Failed) => progress.stage = Stage::Lost,
+            (_, MemberResponse::Failed) => progress.stage = Stage::Failed,
             // A rebuild was scheduled while the request was in flight.
             (Request::Align { .. } | Request::Append { .. } | Request::Trim(_) | Request::Admit, _)
                 if progress.is_rebuilding() => {}
-            (Request::Align { keep, .. }, Answer::Done) => {
-                let admission = self.log.as_ref().map_or(0, |log| log.last.max(log.opening));
+            (Request::Align { keep, .. }, MemberResponse::Done) => {
+                let admission = self.log.as_ref().map_or(0, |log| log.last.max(log.first_in_epoch));
                 (progress.matched, progress.stage) = (*keep, Stage::Aligned { admission });
             }
-            (Request::Append { .. }, Answer::Appended(last)) => progress.matched = last,
-            (Request::Trim(through), Answer::Done) => progress.trimmed = *through,
-            (Request::Admit, Answer::Done) => progress.standing = Standing::Voter,
-            (Request::Rebuild(_), Answer::Done) => (progress.stage, progress.differs) = (Stage::Unsealed, false),
-            _ => progress.stage = Stage::Lost,
+            (Request::Append { .. }, MemberResponse::Appended(last)) => progress.matched = last,
+            (Request::Trim(through), MemberResponse::Done) => progress.trimmed = *through,
+            (Request::Admit, MemberResponse::Done) => progress.role = MemberRole::Voter,
+            (Request::Rebuild(_), MemberResponse::Done) => {
+                (progress.stage, progress.diverged) = (Stage::Unsealed, false)
+            }
+            _ => progress.stage = Stage::Failed,
         }
         self.advance();
     }
@@ -316,7 +319,7 @@ impl Driver {
     ///
     /// A checkpoint from before a `Rebuild` must not be reported after the response to the following `Seal`, because
     /// the new rows may be older.
-    pub fn checkpointed(&mut self, member: SiteId, checkpoint: Index) {
+    pub fn record_checkpoint(&mut self, member: SiteId, checkpoint: Index) {
         if let Some(progress) = self.members.get_mut(&member) {
             progress.checkpoint = checkpoint;
         }
@@ -324,9 +327,9 @@ impl Driver {
 
     /// Marks a member whose rows do not match the log as [diverged](Progress::diverged). It is rebuilt as soon as the
     /// group can spare it.
-    pub fn differs(&mut self, member: SiteId) {
-        if let Some(progress) = self.members.get_mut(&member).filter(|progress| progress.standing != Standing::Blank) {
-            progress.differs = true;
+    pub fn mark_diverged(&mut self, member: SiteId) {
+        if let Some(progress) = self.members.get_mut(&member).filter(|progress| progress.role != MemberRole::Blank) {
+            progress.diverged = true;
             self.advance();
         }
     }
@@ -337,12 +340,12 @@ impl Driver {
         if progress.is_rebuilding() {
             return true;
         }
-        let differed = std::mem::replace(&mut progress.differs, true);
-        let can_start = self.is_to_be_rebuilt(member);
+        let was_diverged = std::mem::replace(&mut progress.diverged, true);
+        let can_start = self.should_rebuild(member);
         if can_start {
             self.advance();
         } else {
-            self.members.entry(member).and_modify(|progress| progress.differs = differed);
+            self.members.entry(member).and_modify(|progress| progress.diverged = was_diverged);
         }
         can_start
     }
@@ -353,8 +356,8 @@ impl Driver {
     }
 
     /// Returns the new configuration once the whole log is committed under it. The caller must then store it.
-    pub fn rule_to_store(&self) -> Option<&Rule> {
-        let change = self.change.as_ref().filter(|_| !self.is_over)?;
+    pub fn config_to_store(&self) -> Option<&QuorumConfig> {
+        let change = self.change.as_ref().filter(|_| !self.is_terminated)?;
         (self.committed() >= change.joint_from?).then_some(&change.next)
     }
 
@@ -365,10 +368,10 @@ impl Driver {
 
     /// Records that the [new configuration](Driver::config_to_store) is stored durably, and removes the members that
     /// are not part of it.
-    pub fn rule_stored(&mut self) {
+    pub fn mark_config_stored(&mut self) {
         let Some(change) = self.change.take() else { return };
         self.members.retain(|member, _| change.next.members.contains(member));
-        self.rule = change.next;
+        self.config = change.next;
         self.advance();
     }
 
@@ -378,30 +381,31 @@ impl Driver {
         if self.log.is_none() {
             self.log = self.adopt();
         }
-        let Some(&Log { adopted_from, opening, last, .. }) = self.log.as_ref() else { return };
+        let Some(&AdoptedLog { adopted_from, first_in_epoch, last, .. }) = self.log.as_ref() else { return };
         if self.is_ready_for_change()
             && let Some(change) = &mut self.change
         {
             change.joint_from = Some(last + 1);
         }
-        let reached = self.reached(|progress| if progress.standing == Standing::Voter { progress.matched } else { 0 });
-        if let Some(log) = self.log.as_mut().filter(|_| reached >= opening) {
+        let reached =
+            self.quorum_index(|progress| if progress.role == MemberRole::Voter { progress.matched } else { 0 });
+        if let Some(log) = self.log.as_mut().filter(|_| reached >= first_in_epoch) {
             log.committed = log.committed.max(reached);
         }
         // Decide one member at a time, because each rebuild leaves fewer voters.
-        while let Some(member) = self.members.keys().copied().find(|member| self.is_to_be_rebuilt(*member)) {
+        while let Some(member) = self.members.keys().copied().find(|member| self.should_rebuild(*member)) {
             self.members.entry(member).and_modify(Progress::rebuild);
         }
         let is_lost = self.members.get(&adopted_from).is_some_and(|progress| !progress.is_sealed_voter());
-        self.is_over |= self.committed() == 0 && is_lost && self.can_seal_without(adopted_from);
+        self.is_terminated |= self.committed() == 0 && is_lost && self.can_seal_without(adopted_from);
     }
 
     /// Returns true if the joint phase can start. Starting earlier would stall commits, or store a configuration under
     /// which no driver can start.
     fn is_ready_for_change(&self) -> bool {
-        let Some(Change { next, joint_from: None }) = &self.change else { return false };
+        let Some(ConfigChange { next, joint_from: None }) = &self.change else { return false };
         let can_commit = |member| self.members.get(&member).is_some_and(|progress| self.can_commit(progress));
-        next.members.difference(&self.rule.members).all(|member| can_commit(*member))
+        next.members.difference(&self.config.members).all(|member| can_commit(*member))
             && next.count(can_commit) >= next.commit_quorum()
             && next.count(|member| self.is_sealed_voter(member)) >= next.seal_quorum()
     }
@@ -409,7 +413,7 @@ impl Driver {
     /// Returns true if the member needs batches that are no longer available.
     fn is_stranded(&self, progress: &Progress) -> bool {
         match (&progress.stage, &self.log) {
-            (Stage::Sealed(theirs), Some(log)) => log.agreement(theirs).is_none(),
+            (Stage::Sealed(member_log), Some(log)) => log.common_prefix_end(member_log).is_none(),
             (Stage::Aligned { .. }, _) => {
                 let needed = progress.matched + 1;
                 self.members.values().any(|other| other.votes() && other.trimmed >= needed)
@@ -421,26 +425,26 @@ impl Driver {
 
     /// Returns true if the member should be rebuilt now. A voter that is being rebuilt counts as failed until it is
     /// admitted again. With more than t such voters, no driver could ever start again.
-    fn is_to_be_rebuilt(&self, member: SiteId) -> bool {
+    fn should_rebuild(&self, member: SiteId) -> bool {
         let Some(progress) = self.members.get(&member) else { return false };
         let is_stranded = self.is_stranded(progress);
-        if progress.standing != Standing::Voter {
-            return is_stranded || (progress.differs && progress.follows());
+        if progress.role != MemberRole::Voter {
+            return is_stranded || (progress.diverged && progress.follows());
         }
         if is_stranded {
             let will_commit = |other: &Progress| {
-                other.stage != Stage::Lost && (other.standing != Standing::Voter || !self.is_stranded(other))
+                other.stage != Stage::Failed && (other.role != MemberRole::Voter || !self.is_stranded(other))
             };
             let has_donor = self.members.values().any(|other| self.can_commit(other));
             return self.can_seal_without(member) || (has_donor && !self.is_quorum(will_commit));
         }
         let can_commit = |other| other != member && self.members.get(&other).is_some_and(|p| self.can_commit(p));
         // Before the first commit, the member may hold the only copy of the adopted log.
-        progress.differs
+        progress.diverged
             && progress.follows()
             && self.committed() > 0
             && self.can_seal_without(member)
-            && self.rules().all(|rule| rule.count(can_commit) >= rule.commit_quorum())
+            && self.active_configs().all(|config| config.count(can_commit) >= config.commit_quorum())
     }
 
     fn can_commit(&self, progress: &Progress) -> bool {
@@ -452,62 +456,62 @@ impl Driver {
     }
 
     fn can_seal_without(&self, member: SiteId) -> bool {
-        self.rules()
-            .all(|rule| rule.count(|other| other != member && self.is_sealed_voter(other)) >= rule.seal_quorum())
+        self.active_configs()
+            .all(|config| config.count(|other| other != member && self.is_sealed_voter(other)) >= config.seal_quorum())
     }
 
     /// Returns the latest log among a quorum of sealed voters.
-    fn adopt(&self) -> Option<Log> {
-        let sealed = self.rule.members.iter().filter_map(|member| match &self.members.get(member)?.stage {
-            Stage::Sealed(log) if log.standing == Standing::Voter => Some((*member, log)),
+    fn adopt(&self) -> Option<AdoptedLog> {
+        let sealed = self.config.members.iter().filter_map(|member| match &self.members.get(member)?.stage {
+            Stage::Sealed(log) if log.standing == MemberRole::Voter => Some((*member, log)),
             _ => None,
         });
         let has_survivor = sealed.clone().any(|(member, _)| Some(member) == self.survivor);
-        if !has_survivor && sealed.clone().count() < self.rule.seal_quorum() {
+        if !has_survivor && sealed.clone().count() < self.config.seal_quorum() {
             return None;
         }
         // The history must cover the oldest batch that any sealed voter still has.
         let trimmed = sealed.clone().map(|(_, log)| log.trimmed).min()?;
         let (adopted_from, log) = sealed.max_by_key(|(_, log)| (log.position(), std::cmp::Reverse(log.trimmed)))?;
         let history = log.history.continued(trimmed, log.last, self.epoch);
-        Some(Log { history, adopted_from, opening: log.last + 1, last: log.last, committed: 0 })
+        Some(AdoptedLog { history, adopted_from, first_in_epoch: log.last + 1, last: log.last, committed: 0 })
     }
 
     /// Returns the configurations whose quorums a commit needs. The next driver will find one of them stored.
-    fn rules(&self) -> impl Iterator<Item = &Rule> {
+    fn active_configs(&self) -> impl Iterator<Item = &QuorumConfig> {
         let joint = self.change.iter().filter(|change| change.joint_from.is_some());
-        joint.map(|change| &change.next).chain([&self.rule])
+        joint.map(|change| &change.next).chain([&self.config])
     }
 
     /// Returns the greatest value that a quorum has reached in every active configuration.
-    fn reached(&self, value: impl Fn(&Progress) -> Index) -> Index {
+    fn quorum_index(&self, value: impl Fn(&Progress) -> Index) -> Index {
         let of = |member| self.members.get(&member).map_or(0, &value);
-        self.rules().map(|rule| rule.reached(of)).min().unwrap_or(0)
+        self.active_configs().map(|config| config.quorum_index(of)).min().unwrap_or(0)
     }
 
     /// Returns true if the members that satisfy `predicate` form a commit quorum.
-    fn is_quorum(&self, is_such: impl Fn(&Progress) -> bool) -> bool {
-        self.reached(|progress| Index::from(is_such(progress))) > 0
+    fn is_quorum(&self, predicate: impl Fn(&Progress) -> bool) -> bool {
+        self.quorum_index(|progress| Index::from(predicate(progress))) > 0
     }
 
     /// Returns the last batch that no longer has to be retained for any member.
-    fn spare(&self) -> Index {
+    fn trimmable_index(&self) -> Index {
         if self.members.values().any(Progress::is_rebuilding) {
             // A member that is being rebuilt will resume from a checkpoint that is not known yet.
             return 0;
         }
         let needed = self.members.values().map(|progress| progress.checkpoint).min().unwrap_or(0);
         let applied =
-            self.reached(|progress| if progress.standing == Standing::Voter { progress.checkpoint } else { 0 });
+            self.quorum_index(|progress| if progress.role == MemberRole::Voter { progress.checkpoint } else { 0 });
         needed.max(self.expired).min(applied).min(self.committed())
     }
 }
 
-impl Log {
+impl AdoptedLog {
     /// Returns the last index at which a member's log matches this one, or `None` if the member cannot resume from
     /// there.
-    fn agreement(&self, theirs: &MemberLog) -> Option<Index> {
-        let agreement = self.history.agreement(&theirs.history, theirs.last.min(self.last));
-        agreement.filter(|keep| theirs.standing != Standing::Blank && *keep >= theirs.trimmed)
+    fn common_prefix_end(&self, member_log: &MemberLog) -> Option<Index> {
+        let agreement = self.history.common_prefix_end(&member_log.history, member_log.last.min(self.last));
+        agreement.filter(|keep| member_log.standing != MemberRole::Blank && *keep >= member_log.trimmed)
     }
 }

@@ -27,13 +27,13 @@ impl History {
     #[must_use]
     pub fn continued(&self, trimmed: Index, last: Index, epoch: Epoch) -> History {
         let from = self.0.iter().rposition(|(_, first)| *first <= trimmed).unwrap_or(0);
-        let kept = self.0[from..].iter().copied().filter(|(_, first)| *first <= last);
-        History(kept.chain([(epoch, last + 1)]).collect())
+        let retained = self.0[from..].iter().copied().filter(|(_, first)| *first <= last);
+        History(retained.chain([(epoch, last + 1)]).collect())
     }
 
     /// Returns the greatest index, at most `last`, up to which two logs are identical. Returns `None` if the histories
     /// no longer cover such an index.
-    pub fn agreement(&self, other: &History, last: Index) -> Option<Index> {
+    pub fn common_prefix_end(&self, other: &History, last: Index) -> Option<Index> {
         let ends = self.0.iter().chain(&other.0).filter_map(|(_, first)| first.checked_sub(1));
         let agrees = |index: &Index| self.epoch_of(*index).is_some_and(|epoch| other.epoch_of(*index) == Some(epoch));
         ends.filter(|end| *end < last).chain([last]).filter(agrees).max()

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// A member's role in quorums.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Standing {
+pub enum MemberRole {
     /// The member has no complete copy of the rows: it is new, has lost its data or is being rebuilt.
     #[default]
     Blank,
@@ -21,7 +21,7 @@ pub enum Standing {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MemberLog {
     /// The member's role.
-    pub standing: Standing,
+    pub standing: MemberRole,
     /// The epoch history of its batches, which may also cover batches that it has not received yet.
     pub history: History,
     /// The last trimmed batch. The member has the batches after it.

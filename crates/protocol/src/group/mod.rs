@@ -11,7 +11,7 @@
 //! | members promise to reject older epochs | `Seal` |
 //! | the driver adopts the latest log among n − t sealed voters | |
 //! | each member drops the batches that are not in that log | `Align` |
-//! | each member receives its missing batches, then new ones | `Append` |
+//! | each member receives its missing batches, then new ones | `AppendId` |
 //! | t + 1 voters store the first batch of the new epoch, which also commits all earlier batches | |
 //!
 //! The [`QuorumConfig`] is changed as in Vertical Paxos (Lamport, Malkhi, Zhou, 2009). The configuration that the next
@@ -41,12 +41,12 @@
 mod driver;
 mod history;
 mod member;
-mod rule;
+mod quorum;
 
-pub use driver::{Answer, Driver, Progress, Request};
+pub use driver::{Driver, MemberResponse, Progress, Request};
 pub use history::History;
-pub use member::{MemberLog, Standing};
-pub use rule::Rule;
+pub use member::{MemberLog, MemberRole};
+pub use quorum::QuorumConfig;
 
 /// The position of a batch in the log, starting at 1.
 pub type Index = u64;

@@ -11,7 +11,7 @@ pub struct Acks {
     natural: Vec<SiteId>,
     hinted: Vec<SiteId>,
     /// Sites with a request in flight, each with a flag that is true for a stand-in.
-    asked: Vec<(SiteId, bool)>,
+    pending: Vec<(SiteId, bool)>,
     failed: Vec<SiteId>,
     /// Possible stand-ins that have not been contacted yet.
     spare: Vec<SiteId>,
@@ -20,35 +20,36 @@ pub struct Acks {
 impl Acks {
     /// Starts tracking a write at `origin`. `replicas` lists the other replicas and whether each is reachable. `spare`
     /// lists the reachable sites that may act as stand-ins, which are used from last to first.
-    pub fn new(quorum: usize, origin: SiteId, copies: &[(SiteId, bool)], spare: Vec<SiteId>) -> Acks {
-        let of = |reached: bool| copies.iter().filter(move |(_, is)| *is == reached).map(|(site, _)| *site);
-        let asked = of(true).filter(|_| quorum > 1).map(|site| (site, false)).collect();
+    pub fn new(quorum: usize, origin: SiteId, replicas: &[(SiteId, bool)], spare: Vec<SiteId>) -> Acks {
+        let of =
+            |reached: bool| replicas.iter().filter(move |(_, reachable)| *reachable == reached).map(|(site, _)| *site);
+        let pending = of(true).filter(|_| quorum > 1).map(|site| (site, false)).collect();
         let mut acks =
-            Acks { quorum, natural: vec![origin], hinted: vec![], asked, failed: of(false).collect(), spare };
-        while acks.stand_in().is_some() {}
+            Acks { quorum, natural: vec![origin], hinted: vec![], pending, failed: of(false).collect(), spare };
+        while acks.recruit_stand_in().is_some() {}
         acks
     }
 
     /// Returns the sites with a request in flight, each with a flag that is true for a stand-in.
-    pub fn asked(&self) -> &[(SiteId, bool)] {
-        &self.asked
+    pub fn pending(&self) -> &[(SiteId, bool)] {
+        &self.pending
     }
 
     /// Records that a site stored the write or failed to. Returns a stand-in to send the write to, if one is needed.
-    pub fn answered(&mut self, site: SiteId, has_it: bool) -> Option<SiteId> {
-        let (_, stands_in) = self.asked.remove(self.asked.iter().position(|(asked, _)| *asked == site)?);
-        match (has_it, stands_in) {
+    pub fn record_response(&mut self, site: SiteId, stored: bool) -> Option<SiteId> {
+        let (_, is_stand_in) = self.pending.remove(self.pending.iter().position(|(pending, _)| *pending == site)?);
+        match (stored, is_stand_in) {
             (true, false) => self.natural.push(site),
             (true, true) => self.hinted.push(site),
             (false, false) => self.failed.push(site),
             (false, true) => {}
         }
-        self.stand_in()
+        self.recruit_stand_in()
     }
 
-    fn stand_in(&mut self) -> Option<SiteId> {
+    fn recruit_stand_in(&mut self) -> Option<SiteId> {
         let site = if self.can_be_met() { None } else { self.spare.pop() }?;
-        self.asked.push((site, true));
+        self.pending.push((site, true));
         Some(site)
     }
 
@@ -59,16 +60,19 @@ impl Acks {
 
     /// Returns true if the quorum can still be reached.
     pub fn can_be_met(&self) -> bool {
-        self.natural.len() + self.hinted.len() + self.asked.len() >= self.quorum
+        self.natural.len() + self.hinted.len() + self.pending.len() >= self.quorum
     }
 
     /// Returns the replicas and the stand-ins that have the write.
-    pub fn achieved(&self) -> (&[SiteId], &[SiteId]) {
+    pub fn acknowledged(&self) -> (&[SiteId], &[SiteId]) {
         (&self.natural, &self.hinted)
     }
 
     /// Returns the replicas that have not acknowledged the write.
     pub fn missing(&self) -> impl Iterator<Item = SiteId> {
-        self.failed.iter().copied().chain(self.asked.iter().filter(|(_, stands_in)| !stands_in).map(|(site, _)| *site))
+        self.failed
+            .iter()
+            .copied()
+            .chain(self.pending.iter().filter(|(_, is_stand_in)| !is_stand_in).map(|(site, _)| *site))
     }
 }

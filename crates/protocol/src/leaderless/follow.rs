@@ -4,92 +4,113 @@
 //! change is therefore received twice, and any replica can relay the changes of a failed one.
 
 use atoll_model::SiteId;
-use atoll_model::leaderless::{Asked, Role, Standing};
+use atoll_model::leaderless::{ReplicaProgress, ReplicaRole, TransferRequest};
 
 /// A site's relation to a fragment according to the catalog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum AllocationStatus {
     /// The site has a serving replica.
     Serving,
     /// The site's replica is being backfilled.
     Joining,
     /// The site has no replica, but may act as a stand-in.
-    Outside,
+    Unallocated,
 }
 
 /// The last reported state of another site.
 #[derive(Clone, Debug)]
-pub struct Other {
+pub struct PeerReplica {
     /// The site's ID.
     pub site: SiteId,
     /// The site's status in the catalog.
-    pub place: Place,
+    pub status: AllocationStatus,
     /// The state of the site's replica, or `None` if no report has been received.
-    pub standing: Option<Standing>,
+    pub state: Option<ReplicaProgress>,
     /// True if the site is reachable and the replication topology lets this site pull from it.
     pub is_followed: bool,
 }
 
 /// A synchronization action of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum SyncAction {
     /// Request a transfer from a site.
-    Ask(SiteId, Asked),
+    Pull(SiteId, TransferRequest),
     /// Mark this replica void, because a peer has commits of this site that this replica has lost.
-    Void,
+    MarkVoid,
     /// Discard this stand-in, which is no longer needed.
     Discard,
 }
 
-impl Place {
+impl AllocationStatus {
     /// Returns true if a site with this status and `role` has all rows of the fragment.
-    pub fn is_whole(self, role: Role) -> bool {
-        matches!((self, role), (Place::Serving, Role::Untouched) | (Place::Serving | Place::Joining, Role::Whole))
+    pub fn is_complete(self, role: ReplicaRole) -> bool {
+        matches!(
+            (self, role),
+            (AllocationStatus::Serving, ReplicaRole::Untouched)
+                | (AllocationStatus::Serving | AllocationStatus::Joining, ReplicaRole::Whole)
+        )
     }
 }
 
-impl Other {
+impl PeerReplica {
     /// Returns the peer's replica state if it has all rows.
-    pub fn whole(&self) -> Option<&Standing> {
-        self.standing.as_ref().filter(|standing| self.place.is_whole(standing.role))
+    pub fn complete_state(&self) -> Option<&ReplicaProgress> {
+        self.state.as_ref().filter(|standing| self.status.is_complete(standing.role))
     }
 }
 
 /// Returns the next action for the replica at `site`, if any.
-pub fn next(site: SiteId, place: Place, own: &Standing, others: &[Other]) -> Option<Next> {
-    if own.role == Role::StandIn {
-        let has_all = |other: &Other| other.whole().is_some_and(|theirs| theirs.clock.covers(&own.clock));
-        return others.iter().filter(|other| other.place == Place::Serving).all(has_all).then_some(Next::Discard);
+pub fn next_sync_action(
+    site: SiteId,
+    status: AllocationStatus,
+    local: &ReplicaProgress,
+    peers: &[PeerReplica],
+) -> Option<SyncAction> {
+    if local.role == ReplicaRole::StandIn {
+        let has_all =
+            |peer: &PeerReplica| peer.complete_state().is_some_and(|remote| remote.clock.covers(&local.clock));
+        return peers
+            .iter()
+            .filter(|peer| peer.status == AllocationStatus::Serving)
+            .all(has_all)
+            .then_some(SyncAction::Discard);
     }
-    if place == Place::Outside {
-        return (own.role == Role::Void).then_some(Next::Discard);
+    if status == AllocationStatus::Unallocated {
+        return (local.role == ReplicaRole::Void).then_some(SyncAction::Discard);
     }
-    let followed = || others.iter().filter(|other| other.is_followed);
-    if !place.is_whole(own.role) {
+    let followed = || peers.iter().filter(|peer| peer.is_followed);
+    if !status.is_complete(local.role) {
         // An unreachable serving replica may be the only one left with writes that this replica acknowledged.
-        let is_away = |other: &Other| other.place == Place::Serving && (!other.is_followed || other.standing.is_none());
-        if place == Place::Serving && others.iter().any(is_away) {
+        let is_unreachable = |peer: &PeerReplica| {
+            peer.status == AllocationStatus::Serving && (!peer.is_followed || peer.state.is_none())
+        };
+        if status == AllocationStatus::Serving && peers.iter().any(is_unreachable) {
             return None;
         }
         // Rebuild from the replica with the most of this site's earlier writes. Otherwise the missing writes would
         // trigger another rebuild.
-        let sources = followed().filter_map(|other| Some((other.whole()?.clock.get(site), other.site)));
-        return sources.max().map(|(_, source)| Next::Ask(source, Asked::Everything));
+        let sources = followed().filter_map(|peer| Some((peer.complete_state()?.clock.get(site), peer.site)));
+        return sources.max().map(|(_, source)| SyncAction::Pull(source, TransferRequest::Everything));
     }
-    if others.iter().filter_map(Other::whole).any(|theirs| theirs.clock.get(site) > own.clock.get(site)) {
-        return Some(Next::Void);
+    if peers.iter().filter_map(PeerReplica::complete_state).any(|remote| remote.clock.get(site) > local.clock.get(site))
+    {
+        return Some(SyncAction::MarkVoid);
     }
-    let worth = |other: &Other| {
-        let stands_in = |theirs: &&Standing| theirs.role == Role::StandIn && own.clock.covers(&theirs.logged_since);
-        let theirs = other.whole().or(other.standing.as_ref().filter(stands_in))?;
+    let priority = |peer: &PeerReplica| {
+        let is_usable_stand_in =
+            |remote: &&ReplicaProgress| remote.role == ReplicaRole::StandIn && local.clock.covers(&remote.logged_since);
+        let remote = peer.complete_state().or(peer.state.as_ref().filter(is_usable_stand_in))?;
         // A transfer from this peer would be rejected as out of date.
-        if !theirs.clock.covers(&own.floor) {
+        if !remote.clock.covers(&local.floor) {
             return None;
         }
-        let ahead = theirs.clock.iter().filter(|(origin, position)| *position > own.clock.get(*origin));
+        let ahead = remote.clock.iter().filter(|(origin, position)| *position > local.clock.get(*origin));
         // Prefer the peer with the oldest missing changes, so that a busy site cannot starve the others.
-        let oldest = ahead.clone().map(|(origin, _)| own.clock.get(origin)).min()?;
-        Some((ahead.count(), std::cmp::Reverse(oldest), other.site))
+        let oldest = ahead.clone().map(|(origin, _)| local.clock.get(origin)).min()?;
+        Some((ahead.count(), std::cmp::Reverse(oldest), peer.site))
     };
-    followed().filter_map(worth).max().map(|(.., source)| Next::Ask(source, Asked::Since(own.clock.clone())))
+    followed()
+        .filter_map(priority)
+        .max()
+        .map(|(.., source)| SyncAction::Pull(source, TransferRequest::Since(local.clock.clone())))
 }

@@ -6,9 +6,9 @@
 //! peer clock causes only a useless request or delayed garbage collection.
 
 mod acks;
-mod floor;
 mod follow;
+mod gc;
 
 pub use acks::Acks;
-pub use floor::Floor;
-pub use follow::{Next, Other, Place, next};
+pub use follow::{AllocationStatus, PeerReplica, SyncAction, next_sync_action};
+pub use gc::GcTracker;

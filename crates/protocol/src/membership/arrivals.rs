@@ -45,7 +45,7 @@ impl Arrivals {
                 self.gaps.pop_front();
             }
             self.gaps.push_back(millis(now.since(last)).clamp(self.interval / 2.0, self.longest));
-            self.learn();
+            self.update_estimates();
         }
     }
 
@@ -64,7 +64,7 @@ impl Arrivals {
         Duration::from_millis((self.mean + deviations * self.deviation).ceil() as u64)
     }
 
-    fn learn(&mut self) {
+    fn update_estimates(&mut self) {
         let count = self.gaps.len() as f64;
         self.mean = self.gaps.iter().sum::<f64>() / count;
         let variance = self.gaps.iter().map(|gap| (gap - self.mean).powi(2)).sum::<f64>() / count;
@@ -126,12 +126,12 @@ mod tests {
         arrivals
     }
 
-    fn patience(arrivals: &Arrivals) -> u128 {
+    fn overdue_millis(arrivals: &Arrivals) -> u128 {
         arrivals.overdue_after(deviations(8.0)).as_millis()
     }
 
     #[test]
-    fn phi_is_what_the_tail_of_the_normal_distribution_says() {
+    fn phi_matches_normal_distribution_tail() {
         // Φ(-1.2816) = 0.1, Φ(-2.3263) = 0.01, Φ(-3.0902) = 0.001, Φ(-5.6120) = 10^-8
         for (sigma, phi) in [(-1.2816, 0.0458), (0.0, 0.301), (1.2816, 1.0), (2.3263, 2.0), (3.0902, 3.0), (5.612, 8.0)]
         {
@@ -143,20 +143,20 @@ mod tests {
     }
 
     #[test]
-    fn patience_follows_the_network() {
+    fn overdue_threshold_adapts_to_the_network() {
         let regular = after(&[1000; 200]);
         let lossy: Vec<u64> = (0..200).map(|n| if n % 10 == 0 { 2000 } else { 1000 }).collect();
-        assert_eq!(patience(&regular), 1562);
-        assert_eq!(patience(&after(&lossy)), 2784);
+        assert_eq!(overdue_millis(&regular), 1562);
+        assert_eq!(overdue_millis(&after(&lossy)), 2784);
     }
 
     #[test]
-    fn neither_bursts_nor_outages_decide() {
-        assert!(patience(&after(&[0; 200])) >= 1000, "a burst shortened the threshold too much");
-        assert!(patience(&after(&[3_600_000; 1])) < 8000, "an outage lengthened the threshold too much");
+    fn bursts_and_outages_have_bounded_effect() {
+        assert!(overdue_millis(&after(&[0; 200])) >= 1000, "a burst shortened the threshold too much");
+        assert!(overdue_millis(&after(&[3_600_000; 1])) < 8000, "an outage lengthened the threshold too much");
         let mut interrupted = after(&[1000; 200]);
         interrupted.interrupt();
         interrupted.heartbeat(Time(9_000_000));
-        assert_eq!(patience(&interrupted), patience(&after(&[1000; 200])));
+        assert_eq!(overdue_millis(&interrupted), overdue_millis(&after(&[1000; 200])));
     }
 }

@@ -6,17 +6,17 @@
 //! missed a change therefore receives every record within n / [`MIN_ROUND_ROBIN_UPDATES`] messages, for n nodes.
 
 use super::member::Member;
-use super::message::{State, UPDATES, Update};
+use super::message::{MAX_UPDATES, State, Update};
 use atoll_model::NodeId;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 /// Minimum number of records per message that are selected round-robin.
-pub const TURN: usize = 4;
+pub const MIN_ROUND_ROBIN_UPDATES: usize = 4;
 
 /// Returns the number of messages in which a change is sent, in a cluster of `nodes` nodes.
-pub(super) fn sends(nodes: usize) -> u32 {
+pub(super) fn retransmit_count(nodes: usize) -> u32 {
     3 * (usize::BITS - nodes.leading_zeros())
 }
 
@@ -26,31 +26,32 @@ pub(super) fn select(members: &mut BTreeMap<NodeId, Member>, to: Option<NodeId>)
     let accused = to.filter(|to| members.get(to).is_some_and(|member| member.state() != State::Alive));
     chosen.extend(accused);
 
-    let mut news: Vec<(Reverse<u32>, NodeId)> = members
+    let mut changed: Vec<(Reverse<u32>, NodeId)> = members
         .iter()
-        .filter(|(node, member)| member.sends > 0 && Some(**node) != to)
-        .map(|(node, member)| (Reverse(member.sends), *node))
+        .filter(|(node, member)| member.retransmits_left > 0 && Some(**node) != to)
+        .map(|(node, member)| (Reverse(member.retransmits_left), *node))
         .collect();
-    news.sort_unstable();
-    for (_, node) in news.into_iter().take(UPDATES - TURN - chosen.len()) {
+    changed.sort_unstable();
+    for (_, node) in changed.into_iter().take(MAX_UPDATES - MIN_ROUND_ROBIN_UPDATES - chosen.len()) {
         chosen.insert(node);
         if let Some(member) = members.get_mut(&node) {
-            member.sends -= 1;
+            member.retransmits_left -= 1;
         }
     }
 
     let cursor = to.and_then(|to| members.get(&to)).and_then(|member| member.cursor);
     let after = cursor.map_or(Bound::Unbounded, Bound::Excluded);
     let upto = cursor.map_or(Bound::Excluded(NodeId(0)), Bound::Included);
-    let in_turn = members.range((after, Bound::Unbounded)).chain(members.range((Bound::Unbounded, upto)));
-    let in_turn = in_turn.map(|(node, _)| *node).filter(|node| Some(*node) != to);
-    let in_turn: Vec<NodeId> = in_turn.filter(|node| !chosen.contains(node)).take(UPDATES - chosen.len()).collect();
-    if let Some(last) = in_turn.last().copied()
+    let round_robin = members.range((after, Bound::Unbounded)).chain(members.range((Bound::Unbounded, upto)));
+    let round_robin = round_robin.map(|(node, _)| *node).filter(|node| Some(*node) != to);
+    let round_robin: Vec<NodeId> =
+        round_robin.filter(|node| !chosen.contains(node)).take(MAX_UPDATES - chosen.len()).collect();
+    if let Some(last) = round_robin.last().copied()
         && let Some(receiver) = to.and_then(|to| members.get_mut(&to))
     {
         receiver.cursor = Some(last);
     }
-    chosen.extend(in_turn);
+    chosen.extend(round_robin);
 
     let update = |member: &Member| Update { record: member.record.clone(), round_trip: member.round_trip };
     chosen.iter().filter_map(|node| members.get(node)).map(update).collect()
@@ -73,31 +74,31 @@ mod tests {
     }
 
     #[test]
-    fn every_receiver_hears_of_every_node_in_turn_even_among_news_without_end() {
+    fn every_receiver_gets_all_records_despite_constant_changes() {
         let mut members = known(100);
-        let mut heard: BTreeMap<u16, BTreeSet<NodeId>> = BTreeMap::new();
-        for _ in 0..100 / TURN + 1 {
+        let mut received: BTreeMap<u16, BTreeSet<NodeId>> = BTreeMap::new();
+        for _ in 0..100 / MIN_ROUND_ROBIN_UPDATES + 1 {
             for to in [1, 7, 50] {
-                members.values_mut().take(40).for_each(|member| member.sends = 5);
+                members.values_mut().take(40).for_each(|member| member.retransmits_left = 5);
                 let updates = select(&mut members, Some(NodeId(to)));
-                assert_eq!(updates.len(), UPDATES);
-                heard.entry(to).or_default().extend(updates.iter().map(|update| update.record.node));
+                assert_eq!(updates.len(), MAX_UPDATES);
+                received.entry(to).or_default().extend(updates.iter().map(|update| update.record.node));
             }
         }
-        assert!(heard.values().all(|nodes| nodes.len() == 99), "{heard:?}");
+        assert!(received.values().all(|nodes| nodes.len() == 99), "{received:?}");
     }
 
     #[test]
-    fn news_are_sent_a_bounded_number_of_times() {
+    fn changes_are_sent_a_bounded_number_of_times() {
         let mut members = known(60);
-        let news: Vec<NodeId> = (21..=60).map(NodeId).collect();
-        for node in &news {
-            members.get_mut(node).expect("all 60 nodes are members").sends = sends(60);
+        let changed: Vec<NodeId> = (21..=60).map(NodeId).collect();
+        for node in &changed {
+            members.get_mut(node).expect("all 60 nodes are members").retransmits_left = retransmit_count(60);
         }
-        for _ in 0..40 * sends(60) as usize / (UPDATES - TURN) + 1 {
+        for _ in 0..40 * retransmit_count(60) as usize / (MAX_UPDATES - MIN_ROUND_ROBIN_UPDATES) + 1 {
             select(&mut members, Some(NodeId(1)));
         }
-        assert!(members.values().all(|member| member.sends == 0));
-        assert_eq!((sends(3), sends(60)), (6, 18));
+        assert!(members.values().all(|member| member.retransmits_left == 0));
+        assert_eq!((retransmit_count(3), retransmit_count(60)), (6, 18));
     }
 }

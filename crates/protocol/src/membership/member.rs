@@ -3,7 +3,7 @@
 //! Invariant: liveness information belongs to one incarnation of the peer. A later incarnation starts with none.
 
 use super::arrivals::Arrivals;
-use super::message::{Record, State, Told};
+use super::message::{NodeStats, Record, State};
 use super::options::Options;
 use crate::gid::Incarnation;
 use crate::time::Time;
@@ -17,51 +17,51 @@ use std::time::Duration;
 pub(super) struct Member {
     pub(super) record: Record,
     pub(super) uptime: Duration,
-    pub(super) told: Told,
+    pub(super) reported: NodeStats,
     pub(super) arrivals: Arrivals,
     /// The time of the last direct or indirect sign of life, or of the peer's discovery if there was none.
-    pub(super) last_sign: Time,
+    pub(super) last_seen: Time,
     /// The time of the last message from the peer itself.
-    pub(super) direct: Option<Time>,
-    pub(super) watch: Watch,
+    pub(super) last_direct_message: Option<Time>,
+    pub(super) detection: DetectionState,
     /// The time of the last probe outside the regular rounds.
-    pub(super) asked: Time,
+    pub(super) last_probe: Time,
     /// The smoothed round-trip time to the peer, in microseconds.
     pub(super) round_trip: Option<u32>,
     /// The round-trip times to other nodes that the peer reported.
     pub(super) round_trips: BTreeMap<NodeId, u32>,
     /// The number of messages in which the record must still be gossiped.
-    pub(super) sends: u32,
+    pub(super) retransmits_left: u32,
     /// The last node whose record was sent round-robin to this peer.
     pub(super) cursor: Option<NodeId>,
 }
 
 /// The failure detection state of a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Watch {
+pub(super) enum DetectionState {
     /// The peer is monitored by its heartbeats only.
-    Calm,
+    Normal,
     /// A heartbeat is overdue or a connection was refused. The peer is being probed directly and indirectly.
-    Doubted { since: Time, absent: bool },
+    Probing { since: Time, connection_refused: bool },
     /// The peer is suspected and has limited time to refute that.
     Suspected { since: Time },
 }
 
 impl Member {
     pub(super) fn new(now: Time, record: Record, options: &Options) -> Member {
-        let watch = Watch::of(record.claim.state(), now);
+        let detection = DetectionState::of(record.claim.state(), now);
         Member {
             record,
             uptime: Duration::ZERO,
-            told: Told::default(),
+            reported: NodeStats::default(),
             arrivals: Arrivals::new(options.interval(), options.timeout()),
-            last_sign: now,
-            direct: None,
-            watch,
-            asked: now,
+            last_seen: now,
+            last_direct_message: None,
+            detection,
+            last_probe: now,
             round_trip: None,
             round_trips: BTreeMap::new(),
-            sends: 0,
+            retransmits_left: 0,
             cursor: None,
         }
     }
@@ -70,44 +70,45 @@ impl Member {
         self.record.claim.state()
     }
 
-    pub(super) fn run(&self) -> Incarnation {
+    pub(super) fn incarnation(&self) -> Incarnation {
         Incarnation { node: self.record.node, run: self.record.claim.run }
     }
 
     /// Records a sign of life, which resets the silence timer and ends probing. A suspicion remains until it is
     /// refuted.
-    pub(super) fn alive(&mut self, now: Time) {
-        self.last_sign = now;
-        if let Watch::Doubted { .. } = self.watch {
-            self.watch = Watch::Calm;
+    pub(super) fn mark_alive(&mut self, now: Time) {
+        self.last_seen = now;
+        if let DetectionState::Probing { .. } = self.detection {
+            self.detection = DetectionState::Normal;
         }
     }
 
     /// Returns true if this node recently received a message from the peer itself, and can therefore ignore suspicions
     /// from other nodes.
-    pub(super) fn is_heard(&self, now: Time, options: &Options) -> bool {
-        self.direct.is_some_and(|heard| now < heard + options.patience(&self.arrivals))
+    pub(super) fn is_directly_reachable(&self, now: Time, options: &Options) -> bool {
+        self.last_direct_message
+            .is_some_and(|received_at| now < received_at + options.silence_threshold(&self.arrivals))
     }
 
     /// Returns the time of the next state transition if the peer stays silent.
     pub(super) fn due(&self, options: &Options) -> Option<Time> {
-        match (self.state(), self.watch) {
-            (State::Alive, Watch::Doubted { since, .. }) => Some(since + options.probe()),
-            (State::Alive, _) => Some(self.last_sign + options.patience(&self.arrivals)),
-            (State::Suspect, Watch::Suspected { since }) => {
-                Some((since + options.suspicion()).max(self.last_sign + options.timeout()))
+        match (self.state(), self.detection) {
+            (State::Alive, DetectionState::Probing { since, .. }) => Some(since + options.probe_timeout()),
+            (State::Alive, _) => Some(self.last_seen + options.silence_threshold(&self.arrivals)),
+            (State::Suspect, DetectionState::Suspected { since }) => {
+                Some((since + options.suspicion_timeout()).max(self.last_seen + options.timeout()))
             }
             (State::Suspect | State::Down | State::Left, _) => None,
         }
     }
 
     /// Returns the time of the next probe, if the peer is being probed.
-    pub(super) fn ask_at(&self, options: &Options) -> Option<Time> {
-        (self.watch != Watch::Calm).then(|| self.asked + options.probe())
+    pub(super) fn next_probe_at(&self, options: &Options) -> Option<Time> {
+        (self.detection != DetectionState::Normal).then(|| self.last_probe + options.probe_timeout())
     }
 
     /// Adds a round-trip sample, smoothed as in RFC 6298.
-    pub(super) fn measured(&mut self, sample: Duration) {
+    pub(super) fn record_round_trip(&mut self, sample: Duration) {
         let sample = u32::try_from(sample.as_micros()).unwrap_or(u32::MAX);
         self.round_trip = Some(match self.round_trip {
             None => sample,
@@ -116,9 +117,9 @@ impl Member {
     }
 }
 
-impl Watch {
-    pub(super) fn of(state: State, now: Time) -> Watch {
-        if state == State::Suspect { Watch::Suspected { since: now } } else { Watch::Calm }
+impl DetectionState {
+    pub(super) fn of(state: State, now: Time) -> DetectionState {
+        if state == State::Suspect { DetectionState::Suspected { since: now } } else { DetectionState::Normal }
     }
 }
 
@@ -136,7 +137,7 @@ pub struct View {
     /// The uptime that the node last reported.
     pub uptime: Duration,
     /// The load statistics that the node last reported.
-    pub told: Told,
+    pub told: NodeStats,
     /// The number of the node's incarnations that ended without leaving.
     pub crashes: u32,
     /// The smoothed round-trip time from the local node, or `None` for the local node itself.
@@ -160,13 +161,13 @@ impl Member {
             address: self.record.address.0.clone(),
             state: self.state(),
             uptime: self.uptime,
-            told: self.told,
+            told: self.reported,
             crashes: self.record.crashes,
             round_trip: self.round_trip.map(micros),
             round_trips: self.round_trips.iter().map(|(node, n)| (*node, micros(*n))).collect(),
-            silent: now.since(self.last_sign),
-            heard: self.is_heard(now, options),
-            phi: self.arrivals.phi(now.since(self.last_sign)),
+            silent: now.since(self.last_seen),
+            heard: self.is_directly_reachable(now, options),
+            phi: self.arrivals.phi(now.since(self.last_seen)),
         }
     }
 }

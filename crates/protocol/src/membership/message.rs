@@ -9,7 +9,7 @@ use std::fmt;
 use std::time::Duration;
 
 /// Maximum number of updates in one message.
-pub const UPDATES: usize = 16;
+pub const MAX_UPDATES: usize = 16;
 
 /// Maximum length of an address in bytes, which is enough for a DNS name and a port.
 pub const ADDRESS_BYTES: usize = 260;
@@ -48,13 +48,13 @@ pub struct Claim {
     /// The number of claims that this incarnation has refuted. Only the node itself increments it.
     pub refutation: u32,
     /// The liveness that some node observed.
-    pub seen: Seen,
+    pub seen: Liveness,
 }
 
 /// The liveness of a node as observed by another node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Seen {
+pub enum Liveness {
     // In the derived order, a worse state is greater.
     /// See [`State::Alive`].
     Alive,
@@ -67,21 +67,21 @@ pub enum Seen {
 impl Claim {
     /// Returns a node's initial claim about itself.
     pub fn alive(run: u32) -> Claim {
-        Claim { run, left: false, refutation: 0, seen: Seen::Alive }
+        Claim { run, left: false, refutation: 0, seen: Liveness::Alive }
     }
 
     /// Returns the state that the claim implies.
     pub fn state(&self) -> State {
         match self.seen {
             _ if self.left => State::Left,
-            Seen::Alive => State::Alive,
-            Seen::Suspect => State::Suspect,
-            Seen::Down => State::Down,
+            Liveness::Alive => State::Alive,
+            Liveness::Suspect => State::Suspect,
+            Liveness::Down => State::Down,
         }
     }
 
     /// Returns this claim with a different observed liveness.
-    pub(super) fn seen(self, seen: Seen) -> Claim {
+    pub(super) fn seen(self, seen: Liveness) -> Claim {
         Claim { seen, ..self }
     }
 }
@@ -110,7 +110,7 @@ pub struct Update {
 
 /// The load statistics that a node reports about itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Told {
+pub struct NodeStats {
     /// The node's lag in applying changes.
     pub lag: Duration,
     /// The node's load, in thousandths of its capacity.
@@ -130,7 +130,7 @@ pub struct Versions {
 
 impl Versions {
     /// Returns true if each side accepts the other's version.
-    pub fn fit(self, other: Versions) -> bool {
+    pub fn is_compatible_with(self, other: Versions) -> bool {
         self.newest >= other.oldest && other.newest >= self.oldest
     }
 }
@@ -169,7 +169,7 @@ pub enum Body {
         run: u32,
     },
     /// A rejection of the receiver's message.
-    Refused(Reason),
+    Refused(RejectReason),
 }
 
 /// The content of a ping or an ack.
@@ -178,7 +178,7 @@ pub struct Heartbeat {
     /// The sender's uptime.
     pub uptime: Duration,
     /// The sender's load statistics.
-    pub told: Told,
+    pub told: NodeStats,
     /// For an indirect probe, the node that requested it.
     pub asked_by: Option<NodeId>,
     /// Gossiped records, at most [`MAX_UPDATES`].
@@ -188,7 +188,7 @@ pub struct Heartbeat {
 /// The reason why a node rejects a peer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
-pub enum Reason {
+pub enum RejectReason {
     /// The nodes belong to different clusters.
     #[error("cluster ID {theirs:016x} does not match {ours:016x}: the address belongs to another cluster")]
     Cluster {
@@ -300,27 +300,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_greater_claim_holds() {
+    fn claims_are_ordered_by_precedence() {
         let claim = |run, left, refutation, seen| Claim { run, left, refutation, seen };
         let rising = [
-            claim(1, false, 0, Seen::Alive),
-            claim(1, false, 0, Seen::Suspect),
-            claim(1, false, 0, Seen::Down),
-            claim(1, false, 1, Seen::Alive),
-            claim(1, false, 1, Seen::Suspect),
-            claim(1, true, 0, Seen::Alive),
-            claim(1, true, 9, Seen::Down),
-            claim(2, false, 0, Seen::Alive),
+            claim(1, false, 0, Liveness::Alive),
+            claim(1, false, 0, Liveness::Suspect),
+            claim(1, false, 0, Liveness::Down),
+            claim(1, false, 1, Liveness::Alive),
+            claim(1, false, 1, Liveness::Suspect),
+            claim(1, true, 0, Liveness::Alive),
+            claim(1, true, 9, Liveness::Down),
+            claim(2, false, 0, Liveness::Alive),
         ];
         assert!(rising.is_sorted_by(|a, b| a < b));
     }
 
     #[test]
-    fn versions_fit_if_each_understands_the_other() {
+    fn versions_are_compatible_if_each_accepts_the_other() {
         let versions = |oldest, newest| Versions { newest, oldest };
-        assert!(versions(1, 2).fit(versions(2, 3)));
-        assert!(versions(2, 3).fit(versions(1, 2)));
-        assert!(!versions(1, 2).fit(versions(3, 4)));
-        assert!(!versions(3, 4).fit(versions(1, 2)));
+        assert!(versions(1, 2).is_compatible_with(versions(2, 3)));
+        assert!(versions(2, 3).is_compatible_with(versions(1, 2)));
+        assert!(!versions(1, 2).is_compatible_with(versions(3, 4)));
+        assert!(!versions(3, 4).is_compatible_with(versions(1, 2)));
     }
 }

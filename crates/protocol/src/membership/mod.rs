@@ -27,31 +27,31 @@ mod member;
 mod message;
 mod options;
 mod text;
-mod watch;
+mod timers;
 
-pub use gossip::TURN;
+pub use gossip::MIN_ROUND_ROBIN_UPDATES;
 pub use member::View;
 pub use message::{
-    ADDRESS_BYTES, Address, Body, Claim, Heartbeat, Message, Reason, Record, Seen, State, Told, UPDATES, Update,
-    Versions,
+    ADDRESS_BYTES, Address, Body, Claim, Heartbeat, Liveness, MAX_UPDATES, Message, NodeStats, Record, RejectReason,
+    State, Update, Versions,
 };
-pub use options::{BadOptions, Options};
+pub use options::{InvalidOptions, Options};
 
 use crate::gid::Incarnation;
 use crate::time::Time;
 use atoll_model::{ClusterId, NodeId};
-use member::{Member, Watch};
+use member::{DetectionState, Member};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Maximum number of tracked nodes, including those that have left.
-pub const MEMBERS: usize = 1000;
+pub const MAX_MEMBERS: usize = 1000;
 
 /// Maximum number of seed addresses, and of recorded rejections.
-const SEEDS: usize = 64;
+const MAX_SEEDS: usize = 64;
 
 /// Maximum number of times that a node announces that it is leaving.
-const GOODBYES: u32 = 3;
+const LEAVE_ANNOUNCEMENTS: u32 = 3;
 
 /// An event for the state machine.
 #[derive(Clone, PartialEq, Debug)]
@@ -68,11 +68,11 @@ pub enum Input {
     Remove(NodeId),
     /// A connection to the node was refused. Either the process has exited, or an intermediary such as a proxy refused
     /// the connection.
-    Absent(NodeId),
+    ConnectionRefused(NodeId),
     /// A measured round-trip time to the node. The driver measures it because the state machine's clock is too coarse.
     RoundTrip(NodeId, Duration),
     /// New load statistics of this node, to be sent with its heartbeats.
-    Tell(Told),
+    SetStats(NodeStats),
 }
 
 /// An action that the driver must execute.
@@ -83,14 +83,14 @@ pub enum Effect {
     /// The state or the incarnation of a node has changed.
     Changed(Incarnation, State),
     /// This node rejected a peer's message for the given reason.
-    Refuse(NodeId, Address, Reason),
+    Rejected(NodeId, Address, RejectReason),
     /// A peer rejected this node's message.
-    RefusedBy(NodeId, Address, Reason),
+    RejectedBy(NodeId, Address, RejectReason),
     /// This node woke up later than scheduled by the given duration.
     Paused(Duration),
     /// This incarnation is no longer a member: it left, was removed or was superseded by a later one. This is the last
     /// effect.
-    Over,
+    Terminated,
 }
 
 /// One node's membership state machine.
@@ -99,7 +99,7 @@ pub struct Membership {
     options: Options,
     cluster: ClusterId,
     me: Record,
-    told: Told,
+    stats: NodeStats,
     started: Time,
     now: Time,
     phase: Phase,
@@ -108,10 +108,10 @@ pub struct Membership {
     last_round: Time,
     next_round: Time,
     /// Round-robin position for choosing the nodes that send indirect probes.
-    turn: usize,
+    next_helper: usize,
     /// The last reported rejection for each address, so that each is reported only once.
-    refused: BTreeMap<Address, Reason>,
-    refused_by: BTreeMap<Address, Reason>,
+    rejected: BTreeMap<Address, RejectReason>,
+    rejected_by: BTreeMap<Address, RejectReason>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -121,10 +121,10 @@ enum Phase {
     Leaving {
         waiting: BTreeSet<NodeId>,
         /// The number of announcements that remain to be sent.
-        goodbyes: u32,
-        again: Time,
+        announcements_left: u32,
+        resend_at: Time,
     },
-    Over,
+    Terminated,
 }
 
 impl Membership {
@@ -144,7 +144,7 @@ impl Membership {
             options,
             cluster,
             me: Record { node: me.node, address, claim, crashes },
-            told: Told::default(),
+            stats: NodeStats::default(),
             started: now,
             now,
             phase: Phase::Up,
@@ -152,36 +152,36 @@ impl Membership {
             seeds: BTreeSet::new(),
             last_round: now,
             next_round: now + options.interval(),
-            turn: 0,
-            refused: BTreeMap::new(),
-            refused_by: BTreeMap::new(),
+            next_helper: 0,
+            rejected: BTreeMap::new(),
+            rejected_by: BTreeMap::new(),
         }
     }
 
     /// Processes one input and returns the resulting effects.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         let mut out = vec![];
-        if self.phase == Phase::Over {
+        if self.phase == Phase::Terminated {
             return out;
         }
-        let now = self.awake(now, &mut out);
+        let now = self.advance_clock(now, &mut out);
         match input {
             Input::Tick => {}
-            Input::Received(message) => self.received(now, message, &mut out),
+            Input::Received(message) => self.handle_message(now, message, &mut out),
             Input::Join(seeds) => self.join(now, seeds, &mut out),
             Input::Leave => self.leave(now),
             Input::Remove(node) => {
                 if let Some(claim) = self.members.get(&node).map(|member| member.record.claim) {
-                    self.believe(now, node, Claim { left: true, ..claim }, &mut out);
+                    self.adopt_claim(now, node, Claim { left: true, ..claim }, &mut out);
                 }
             }
-            Input::Absent(node) => self.absent(now, node, &mut out),
+            Input::ConnectionRefused(node) => self.handle_connection_refused(now, node, &mut out),
             Input::RoundTrip(node, sample) => {
                 if let Some(member) = self.members.get_mut(&node) {
-                    member.measured(sample);
+                    member.record_round_trip(sample);
                 }
             }
-            Input::Tell(told) => self.told = told,
+            Input::SetStats(stats) => self.stats = stats,
         }
         self.tick(now, &mut out);
         out
@@ -190,10 +190,10 @@ impl Membership {
     /// Returns all nodes, starting with this one and including those that have left.
     pub fn nodes(&self, now: Time) -> impl Iterator<Item = View> {
         let others = self.members.values().map(move |member| member.view(now, &self.options));
-        std::iter::once(self.view_of_me(now)).chain(others)
+        std::iter::once(self.local_view(now)).chain(others)
     }
 
-    fn view_of_me(&self, now: Time) -> View {
+    fn local_view(&self, now: Time) -> View {
         let micros = |n: u32| Duration::from_micros(n.into());
         let round_trip = |(node, member): (&NodeId, &Member)| Some((*node, micros(member.round_trip?)));
         View {
@@ -202,7 +202,7 @@ impl Membership {
             address: self.me.address.0.clone(),
             state: self.me.claim.state(),
             uptime: now.since(self.started),
-            told: self.told,
+            told: self.stats,
             crashes: self.me.crashes,
             round_trip: None,
             round_trips: self.members.iter().filter_map(round_trip).collect(),
@@ -240,7 +240,7 @@ impl Membership {
         let fresh: Vec<Address> =
             seeds.into_iter().filter(|seed| *seed != self.me.address && seed.0.len() <= ADDRESS_BYTES).collect();
         for seed in fresh {
-            if self.seeds.len() < SEEDS && self.seeds.insert(seed.clone()) {
+            if self.seeds.len() < MAX_SEEDS && self.seeds.insert(seed.clone()) {
                 self.ping_seed(now, seed, out);
             }
         }
@@ -253,17 +253,17 @@ impl Membership {
         self.me.claim.left = true;
         let living = |(_, member): &(&NodeId, &Member)| matches!(member.state(), State::Alive | State::Suspect);
         let waiting = self.members.iter().filter(living).map(|(node, _)| *node).collect();
-        self.phase = Phase::Leaving { waiting, goodbyes: GOODBYES, again: now };
+        self.phase = Phase::Leaving { waiting, announcements_left: LEAVE_ANNOUNCEMENTS, resend_at: now };
     }
 
     fn end(&mut self, out: &mut Vec<Effect>) {
-        self.phase = Phase::Over;
-        out.push(Effect::Over);
+        self.phase = Phase::Terminated;
+        out.push(Effect::Terminated);
     }
 
     // Incoming messages.
 
-    fn received(&mut self, now: Time, message: Message, out: &mut Vec<Effect>) {
+    fn handle_message(&mut self, now: Time, message: Message, out: &mut Vec<Effect>) {
         let Message { from, body, .. } = &message;
         let (node, address) = (from.node, from.address.clone());
         if message.cluster == self.cluster && self.is_me(from) {
@@ -272,18 +272,18 @@ impl Membership {
         }
         if let Body::Refused(reason) = body {
             let is_ours = message.cluster == self.cluster;
-            return self.refused_by(node, address, reason.clone(), is_ours, out);
+            return self.rejected_by(node, address, reason.clone(), is_ours, out);
         }
-        if let Some(reason) = self.objection(&message) {
-            return self.refuse(node, address, reason, out);
+        if let Some(reason) = self.rejection_reason(&message) {
+            return self.reject(node, address, reason, out);
         }
-        self.refused.remove(&address);
-        self.refused_by.remove(&address);
+        self.rejected.remove(&address);
+        self.rejected_by.remove(&address);
         let Message { from, body, .. } = message;
-        self.learn(now, from, out);
+        self.merge_record(now, from, out);
         if let Some(member) = self.members.get_mut(&node) {
-            member.alive(now);
-            member.direct = Some(now);
+            member.mark_alive(now);
+            member.last_direct_message = Some(now);
         }
         match body {
             Body::Ping(heartbeat) => {
@@ -293,25 +293,26 @@ impl Membership {
                 {
                     member.arrivals.heartbeat(now);
                 }
-                self.heartbeat_from(now, node, heartbeat, out);
-                if self.phase == Phase::Over {
+                self.handle_heartbeat(now, node, heartbeat, out);
+                if self.phase == Phase::Terminated {
                     return;
                 }
-                let answer = self.heartbeat(now, Some(node), asked_by);
-                self.send(address, Body::Ack(answer), out);
+                let ack = self.heartbeat(now, Some(node), asked_by);
+                self.send(address, Body::Ack(ack), out);
             }
             Body::Ack(heartbeat) => {
                 let asked_by = heartbeat.asked_by;
                 // A peer that received the leave announcement echoes it, because gossip includes such claims about the
                 // receiver. Other acks respond to earlier pings.
-                let knows = heartbeat.gossip.iter().take(UPDATES).any(|update| self.is_goodbye(&update.record));
-                self.heartbeat_from(now, node, heartbeat, out);
-                if self.phase == Phase::Over {
+                let acknowledges_leave =
+                    heartbeat.gossip.iter().take(MAX_UPDATES).any(|update| self.is_own_leave_record(&update.record));
+                self.handle_heartbeat(now, node, heartbeat, out);
+                if self.phase == Phase::Terminated {
                     return;
                 }
                 self.vouch(node, asked_by, out);
                 if let Phase::Leaving { waiting, .. } = &mut self.phase
-                    && knows
+                    && acknowledges_leave
                 {
                     waiting.remove(&node);
                 }
@@ -321,7 +322,7 @@ impl Membership {
                 if let Some(member) = self.members.get_mut(&target)
                     && member.record.claim.run == run
                 {
-                    member.alive(now);
+                    member.mark_alive(now);
                 }
             }
             Body::Refused(_) => {}
@@ -333,65 +334,72 @@ impl Membership {
     }
 
     /// Returns true if the record states that this incarnation has left.
-    fn is_goodbye(&self, record: &Record) -> bool {
+    fn is_own_leave_record(&self, record: &Record) -> bool {
         (record.node, record.claim.run, record.claim.left) == (self.me.node, self.me.claim.run, true)
     }
 
     /// Returns the reason to reject the message, if there is one.
-    fn objection(&self, message: &Message) -> Option<Reason> {
+    fn rejection_reason(&self, message: &Message) -> Option<RejectReason> {
         let Message { cluster, versions, from, .. } = message;
         let (node, run) = (from.node, from.claim.run);
         if *cluster != self.cluster {
-            return Some(Reason::Cluster { ours: self.cluster.0, theirs: cluster.0 });
+            return Some(RejectReason::Cluster { ours: self.cluster.0, theirs: cluster.0 });
         }
-        if !self.options.versions.fit(*versions) {
-            return Some(Reason::Version { ours: self.options.versions, theirs: *versions });
+        if !self.options.versions.is_compatible_with(*versions) {
+            return Some(RejectReason::Version { ours: self.options.versions, theirs: *versions });
         }
         if from.address.0.len() > ADDRESS_BYTES {
-            return Some(Reason::Address { bytes: from.address.0.len() });
+            return Some(RejectReason::Address { bytes: from.address.0.len() });
         }
         if node == self.me.node {
-            return Some(Reason::SameId { node, address: self.me.address.clone() });
+            return Some(RejectReason::SameId { node, address: self.me.address.clone() });
         }
         let Some(known) = self.members.get(&node).map(|member| &member.record) else {
-            return (self.members.len() >= MEMBERS).then_some(Reason::Full { most: MEMBERS });
+            return (self.members.len() >= MAX_MEMBERS).then_some(RejectReason::Full { most: MAX_MEMBERS });
         };
         if run < known.claim.run {
-            Some(Reason::Superseded { node, run: known.claim.run })
+            Some(RejectReason::Superseded { node, run: known.claim.run })
         } else if run > known.claim.run {
             None
         } else if known.claim.left && !from.claim.left {
-            Some(Reason::Left { node, run })
+            Some(RejectReason::Left { node, run })
         } else if known.address != from.address {
-            Some(Reason::SameId { node, address: known.address.clone() })
+            Some(RejectReason::SameId { node, address: known.address.clone() })
         } else {
             None
         }
     }
 
-    fn refuse(&mut self, node: NodeId, mut address: Address, reason: Reason, out: &mut Vec<Effect>) {
-        if matches!(reason, Reason::Address { .. }) {
+    fn reject(&mut self, node: NodeId, mut address: Address, reason: RejectReason, out: &mut Vec<Effect>) {
+        if matches!(reason, RejectReason::Address { .. }) {
             // The address is unusable, so send no response. Truncate it for the log.
             address.0 = address.0.chars().take(ADDRESS_BYTES / 4).collect();
         } else {
             self.send(address.clone(), Body::Refused(reason.clone()), out);
         }
-        if remember(&mut self.refused, &address, &reason) {
-            out.push(Effect::Refuse(node, address, reason));
+        if record_rejection(&mut self.rejected, &address, &reason) {
+            out.push(Effect::Rejected(node, address, reason));
         }
     }
 
-    fn refused_by(&mut self, node: NodeId, address: Address, reason: Reason, is_ours: bool, out: &mut Vec<Effect>) {
+    fn rejected_by(
+        &mut self,
+        node: NodeId,
+        address: Address,
+        reason: RejectReason,
+        is_ours: bool,
+        out: &mut Vec<Effect>,
+    ) {
         let me = (self.me.node, self.me.claim.run);
         // This incarnation may receive a rejection meant for an earlier one at the same address.
         let ends = match reason {
-            Reason::Superseded { node, run } if node != me.0 || run <= me.1 => return,
-            Reason::Left { node, run } if (node, run) != me || self.me.claim.left => return,
-            Reason::Superseded { .. } | Reason::Left { .. } => is_ours,
+            RejectReason::Superseded { node, run } if node != me.0 || run <= me.1 => return,
+            RejectReason::Left { node, run } if (node, run) != me || self.me.claim.left => return,
+            RejectReason::Superseded { .. } | RejectReason::Left { .. } => is_ours,
             _ => false,
         };
-        if address.0.len() <= ADDRESS_BYTES && remember(&mut self.refused_by, &address, &reason) {
-            out.push(Effect::RefusedBy(node, address, reason));
+        if address.0.len() <= ADDRESS_BYTES && record_rejection(&mut self.rejected_by, &address, &reason) {
+            out.push(Effect::RejectedBy(node, address, reason));
         }
         if ends {
             self.end(out);
@@ -399,46 +407,46 @@ impl Membership {
     }
 
     /// Processes the gossip and statistics in a heartbeat.
-    fn heartbeat_from(&mut self, now: Time, from: NodeId, heartbeat: Heartbeat, out: &mut Vec<Effect>) {
-        let gossip = heartbeat.gossip.into_iter().take(UPDATES);
+    fn handle_heartbeat(&mut self, now: Time, from: NodeId, heartbeat: Heartbeat, out: &mut Vec<Effect>) {
+        let gossip = heartbeat.gossip.into_iter().take(MAX_UPDATES);
         for Update { record, round_trip } in gossip {
             if let (Some(sender), Some(round_trip)) = (self.members.get_mut(&from), round_trip)
-                && (sender.round_trips.len() < MEMBERS || sender.round_trips.contains_key(&record.node))
+                && (sender.round_trips.len() < MAX_MEMBERS || sender.round_trips.contains_key(&record.node))
             {
                 sender.round_trips.insert(record.node, round_trip);
             }
-            self.learn(now, record, out);
-            if self.phase == Phase::Over {
+            self.merge_record(now, record, out);
+            if self.phase == Phase::Terminated {
                 return;
             }
         }
         if let Some(sender) = self.members.get_mut(&from) {
             sender.uptime = heartbeat.uptime;
-            sender.told = heartbeat.told;
+            sender.reported = heartbeat.told;
         }
     }
 
     /// Forwards the ack of an indirect probe to the node that requested the probe.
     fn vouch(&mut self, target: NodeId, asked_by: Option<NodeId>, out: &mut Vec<Effect>) {
         let run = self.members.get(&target).map(|member| member.record.claim.run);
-        let asker = asked_by.and_then(|node| self.members.get(&node)).map(|member| member.record.address.clone());
-        if let (Some(run), Some(asker)) = (run, asker) {
-            self.send(asker, Body::Vouch { target, run }, out);
+        let requester = asked_by.and_then(|node| self.members.get(&node)).map(|member| member.record.address.clone());
+        if let (Some(run), Some(requester)) = (run, requester) {
+            self.send(requester, Body::Vouch { target, run }, out);
         }
     }
 
     // Claims.
 
-    fn learn(&mut self, now: Time, record: Record, out: &mut Vec<Effect>) {
+    fn merge_record(&mut self, now: Time, record: Record, out: &mut Vec<Effect>) {
         let (node, claim) = (record.node, record.claim);
         if node == self.me.node {
-            return self.accused(now, &record, out);
+            return self.handle_own_record(now, &record, out);
         }
         if record.address.0.len() > ADDRESS_BYTES {
             return;
         }
         let Some(member) = self.members.get_mut(&node) else {
-            if self.members.len() < MEMBERS {
+            if self.members.len() < MAX_MEMBERS {
                 self.admit(now, record, out);
             }
             return;
@@ -452,10 +460,10 @@ impl Membership {
             self.admit(now, Record { crashes: record.crashes.max(crashed), ..record }, out);
         } else if claim > known {
             let is_bad = matches!(claim.state(), State::Suspect | State::Down);
-            if is_bad && member.is_heard(now, &self.options) {
-                self.warn(now, record, out);
+            if is_bad && member.is_directly_reachable(now, &self.options) {
+                self.forward_suspicion(now, record, out);
             } else {
-                self.believe(now, node, claim, out);
+                self.adopt_claim(now, node, claim, out);
             }
         }
     }
@@ -463,62 +471,62 @@ impl Membership {
     /// Adds a new incarnation, discarding all state of any earlier one.
     fn admit(&mut self, now: Time, record: Record, out: &mut Vec<Effect>) {
         let mut member = Member::new(now, record, &self.options);
-        member.sends = gossip::sends(self.members.len() + 1);
-        out.push(Effect::Changed(member.run(), member.state()));
+        member.retransmits_left = gossip::retransmit_count(self.members.len() + 1);
+        out.push(Effect::Changed(member.incarnation(), member.state()));
         self.members.insert(member.record.node, member);
     }
 
     /// Adopts a greater claim about the same incarnation.
-    fn believe(&mut self, now: Time, node: NodeId, claim: Claim, out: &mut Vec<Effect>) {
-        let sends = gossip::sends(self.members.len());
+    fn adopt_claim(&mut self, now: Time, node: NodeId, claim: Claim, out: &mut Vec<Effect>) {
+        let sends = gossip::retransmit_count(self.members.len());
         let Some(member) = self.members.get_mut(&node) else { return };
         let (before, after) = (member.state(), claim.state());
         member.record.claim = claim;
-        member.sends = sends;
-        member.watch = Watch::of(after, now);
+        member.retransmits_left = sends;
+        member.detection = DetectionState::of(after, now);
         if after == State::Alive {
             // A refutation shows that the node was alive very recently.
-            member.last_sign = now;
+            member.last_seen = now;
         }
         if before != after {
-            out.push(Effect::Changed(member.run(), after));
+            out.push(Effect::Changed(member.incarnation(), after));
         }
     }
 
     /// Forwards a suspicion to the suspected node, which is still reachable from here, so that it can refute it.
-    fn warn(&mut self, now: Time, accused: Record, out: &mut Vec<Effect>) {
-        let (node, probe) = (accused.node, self.options.probe());
+    fn forward_suspicion(&mut self, now: Time, accused: Record, out: &mut Vec<Effect>) {
+        let (node, probe) = (accused.node, self.options.probe_timeout());
         let Some(member) = self.members.get_mut(&node) else { return };
-        if now < member.asked + probe {
+        if now < member.last_probe + probe {
             return;
         }
-        member.asked = now;
+        member.last_probe = now;
         let address = member.record.address.clone();
         let mut heartbeat = self.heartbeat(now, Some(node), None);
-        heartbeat.gossip.truncate(UPDATES - 1);
+        heartbeat.gossip.truncate(MAX_UPDATES - 1);
         heartbeat.gossip.push(Update { record: accused, round_trip: None });
         self.send(address, Body::Ping(heartbeat), out);
     }
 
     /// Handles a claim about this node.
-    fn accused(&mut self, now: Time, record: &Record, out: &mut Vec<Effect>) {
+    fn handle_own_record(&mut self, now: Time, record: &Record, out: &mut Vec<Effect>) {
         let Claim { run, left, refutation, seen } = record.claim;
-        let mine = self.me.claim;
-        if run < mine.run {
+        let own_claim = self.me.claim;
+        if run < own_claim.run {
             let crashed = record.crashes.saturating_add(u32::from(!left));
             self.me.crashes = self.me.crashes.max(crashed);
             return;
         }
         self.me.crashes = self.me.crashes.max(record.crashes);
-        if run > mine.run {
+        if run > own_claim.run {
             self.end(out);
-        } else if left && !mine.left {
+        } else if left && !own_claim.left {
             self.me.claim.left = true;
             out.push(Effect::Changed(Incarnation { node: self.me.node, run }, State::Left));
             self.end(out);
-        } else if refutation > mine.refutation || refutation == mine.refutation && seen != Seen::Alive {
-            self.me.claim.refutation = refutation.saturating_add(u32::from(seen != Seen::Alive));
-            self.hurry(now);
+        } else if refutation > own_claim.refutation || refutation == own_claim.refutation && seen != Liveness::Alive {
+            self.me.claim.refutation = refutation.saturating_add(u32::from(seen != Liveness::Alive));
+            self.expedite_round(now);
         }
     }
 
@@ -526,7 +534,7 @@ impl Membership {
 
     fn heartbeat(&mut self, now: Time, to: Option<NodeId>, asked_by: Option<NodeId>) -> Heartbeat {
         let gossip = gossip::select(&mut self.members, to);
-        Heartbeat { uptime: now.since(self.started), told: self.told, asked_by, gossip }
+        Heartbeat { uptime: now.since(self.started), told: self.stats, asked_by, gossip }
     }
 
     fn ping(&mut self, now: Time, to: NodeId, asked_by: Option<NodeId>, out: &mut Vec<Effect>) {
@@ -548,11 +556,11 @@ impl Membership {
 }
 
 /// Records a rejection. Returns true if it has not been reported yet.
-fn remember(reported: &mut BTreeMap<Address, Reason>, address: &Address, reason: &Reason) -> bool {
+fn record_rejection(reported: &mut BTreeMap<Address, RejectReason>, address: &Address, reason: &RejectReason) -> bool {
     if reported.get(address) == Some(reason) {
         return false;
     }
-    if reported.len() >= SEEDS {
+    if reported.len() >= MAX_SEEDS {
         reported.clear();
     }
     reported.insert(address.clone(), reason.clone());

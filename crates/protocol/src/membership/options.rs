@@ -27,7 +27,7 @@ pub struct Options {
 
 /// The error for invalid membership settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum BadOptions {
+pub enum InvalidOptions {
     /// The interval is so short that heartbeats would overload the nodes.
     #[error("heartbeat interval ({0:?}) must be at least 10 ms")]
     Interval(Duration),
@@ -47,15 +47,15 @@ impl Options {
     ///
     /// # Errors
     /// Fails if the interval is less than 10 ms or the timeout is less than twice the interval.
-    pub fn new(interval: Duration, timeout: Duration) -> Result<Options, BadOptions> {
+    pub fn new(interval: Duration, timeout: Duration) -> Result<Options, InvalidOptions> {
         if interval < Duration::from_millis(10) {
-            return Err(BadOptions::Interval(interval));
+            return Err(InvalidOptions::Interval(interval));
         }
         if timeout < interval * 2 {
-            return Err(BadOptions::Timeout { interval, timeout });
+            return Err(InvalidOptions::Timeout { interval, timeout });
         }
         let versions = Versions { newest: 1, oldest: 1 };
-        Ok(Options { interval, timeout, deviations: deviations(THRESHOLD), helpers: 3, versions })
+        Ok(Options { interval, timeout, deviations: deviations(DEFAULT_PHI_THRESHOLD), helpers: 3, versions })
     }
 
     /// Sets the φ threshold, which defaults to 8. With a lower threshold, nodes are probed and suspected sooner.
@@ -78,31 +78,31 @@ impl Options {
     ///
     /// The bound allows for round-robin gossip to reach nodes that missed a change, for a full timeout that starts with
     /// the last such message, and for one more suspicion after it.
-    pub fn agreement(&self, nodes: usize) -> Duration {
-        let turns = nodes.div_ceil(super::TURN) as u32;
-        self.timeout + self.suspicion() + self.probe() * 2 + self.interval * (turns + 2)
+    pub fn convergence_time(&self, nodes: usize) -> Duration {
+        let rounds = nodes.div_ceil(super::MIN_ROUND_ROBIN_UPDATES) as u32;
+        self.timeout + self.suspicion_timeout() + self.probe_timeout() * 2 + self.interval * (rounds + 2)
     }
 
     /// Returns the timeout of a direct or indirect probe. A node that wakes up later than scheduled by more than this
     /// considers itself to have been paused.
-    pub(super) fn probe(&self) -> Duration {
+    pub(super) fn probe_timeout(&self) -> Duration {
         self.interval / 5
     }
 
     /// Returns the minimum time that a suspected node has to refute the suspicion.
-    pub(super) fn suspicion(&self) -> Duration {
+    pub(super) fn suspicion_timeout(&self) -> Duration {
         self.timeout / 3
     }
 
     /// Returns the silence after which a node is probed.
-    pub(super) fn patience(&self, arrivals: &Arrivals) -> Duration {
-        let most = self.timeout - self.suspicion() - self.probe();
-        arrivals.overdue_after(self.deviations).min(most)
+    pub(super) fn silence_threshold(&self, arrivals: &Arrivals) -> Duration {
+        let limit = self.timeout - self.suspicion_timeout() - self.probe_timeout();
+        arrivals.overdue_after(self.deviations).min(limit)
     }
 }
 
 /// The default φ threshold. A heartbeat is overdue when the probability of the gap falls to 10⁻⁸.
-const THRESHOLD: f64 = 8.0;
+const DEFAULT_PHI_THRESHOLD: f64 = 8.0;
 
 impl Default for Options {
     /// Uses an interval of 5 s and a timeout of 15 s. A killed process is detected sooner, because its host refuses
@@ -118,11 +118,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_that_cannot_work_are_refused() {
+    fn rejects_invalid_settings() {
         let of = |interval, timeout| Options::new(Duration::from_millis(interval), Duration::from_millis(timeout));
-        assert_eq!(of(5, 100).map(|_| ()), Err(BadOptions::Interval(Duration::from_millis(5))));
+        assert_eq!(of(5, 100).map(|_| ()), Err(InvalidOptions::Interval(Duration::from_millis(5))));
         let (interval, timeout) = (Duration::from_secs(1), Duration::from_millis(1999));
-        assert_eq!(of(1000, 1999).map(|_| ()), Err(BadOptions::Timeout { interval, timeout }));
+        assert_eq!(of(1000, 1999).map(|_| ()), Err(InvalidOptions::Timeout { interval, timeout }));
         assert!(of(1000, 2000).is_ok());
     }
 }

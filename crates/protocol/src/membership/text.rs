@@ -8,10 +8,10 @@ impl fmt::Display for Effect {
         match self {
             Effect::Send(to, message) => write!(f, "to {to}: {message}"),
             Effect::Changed(run, state) => write!(f, "node {} (run {}) is {state}", run.node, run.run),
-            Effect::Refuse(node, address, reason) => write!(f, "refuse node {node} at {address}: {reason}"),
-            Effect::RefusedBy(node, address, reason) => write!(f, "refused by node {node} at {address}: {reason}"),
+            Effect::Rejected(node, address, reason) => write!(f, "refuse node {node} at {address}: {reason}"),
+            Effect::RejectedBy(node, address, reason) => write!(f, "refused by node {node} at {address}: {reason}"),
             Effect::Paused(late) => write!(f, "was paused for {late:?}"),
-            Effect::Over => f.write_str("over"),
+            Effect::Terminated => f.write_str("over"),
         }
     }
 }

@@ -7,8 +7,8 @@
 //! Invariant: all waiters of a session arrived before its first request was sent, and a reply counts only in its own
 //! session. The proof in [`crate::timestamp`] depends on both.
 
-use super::session::{Candidate, Send, Session, Waiter};
-use super::{Reply, Request, ServerId, Servers, SessionId};
+use super::session::{Candidate, OutgoingRequest, Session, Waiter};
+use super::{Reply, Request, ServerCount, ServerId, SessionId};
 use crate::gid::Incarnation;
 use crate::time::{Backoff, Time};
 use atoll_model::{Error, ErrorKind, Result, Timestamp};
@@ -23,27 +23,27 @@ pub struct Options {
     /// Timeout for obtaining a timestamp.
     pub timeout: Duration,
     /// Timeout for the response to one request.
-    pub answer: Duration,
+    pub request_timeout: Duration,
     /// Backoff before a request is resent.
     pub retry: Backoff,
     /// Maximum number of concurrent sessions. 0 is treated as 1.
-    pub sessions: usize,
+    pub max_sessions: usize,
     /// Maximum number of waiters that share a session.
-    pub shared: NonZeroU16,
+    pub max_waiters_per_session: NonZeroU16,
     /// Maximum number of waiters. Further requests are rejected. 0 is treated as 1.
-    pub waiters: usize,
+    pub max_waiters: usize,
 }
 
 impl Default for Options {
     fn default() -> Self {
         Options {
             timeout: Duration::from_secs(5),
-            answer: Duration::from_millis(100),
+            request_timeout: Duration::from_millis(100),
             // Retry quickly, because requests are small and other waiters queue behind the session.
-            retry: Backoff { first: Duration::from_millis(20), most: Duration::from_millis(200) },
-            sessions: 4,
-            shared: NonZeroU16::MAX,
-            waiters: 65_536,
+            retry: Backoff { initial_delay: Duration::from_millis(20), max_delay: Duration::from_millis(200) },
+            max_sessions: 4,
+            max_waiters_per_session: NonZeroU16::MAX,
+            max_waiters: 65_536,
         }
     }
 }
@@ -56,9 +56,9 @@ pub struct WaiterId(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Input {
     /// A waiter requests a timestamp.
-    Ask(WaiterId),
+    Request(WaiterId),
     /// A waiter cancels its request.
-    Leave(WaiterId),
+    Cancel(WaiterId),
     /// A server replied.
     Reply(Reply),
     /// The connection failed, so the session's last request to this server will get no reply.
@@ -73,19 +73,19 @@ pub enum Effect {
     /// Send the request to a server, which may be on this node. Responses: `Reply`, `Lost` or none.
     Send(ServerId, Request),
     /// Return the result to the waiter.
-    Answer(WaiterId, Result<Timestamp>),
+    Respond(WaiterId, Result<Timestamp>),
 }
 
 /// The state machine of a timestamp client.
 #[derive(Debug)]
 pub struct Client {
     me: Incarnation,
-    servers: Servers,
+    servers: ServerCount,
     options: Options,
     /// The largest reply from each server in any session.
     cache: Vec<u64>,
     /// The number of sessions started so far.
-    begun: u64,
+    sessions_started: u64,
     sessions: Vec<Session>,
     /// The waiters for the next session in arrival order, which is also deadline order.
     queue: VecDeque<Waiter>,
@@ -95,30 +95,31 @@ pub struct Client {
 
 impl Client {
     /// Creates the client for one incarnation of a node.
-    pub fn new(me: Incarnation, servers: Servers, options: Options) -> Client {
-        let options = Options { sessions: options.sessions.max(1), waiters: options.waiters.max(1), ..options };
+    pub fn new(me: Incarnation, servers: ServerCount, options: Options) -> Client {
+        let options =
+            Options { max_sessions: options.max_sessions.max(1), max_waiters: options.max_waiters.max(1), ..options };
         let (cache, queue) = (vec![0; servers.number()], VecDeque::new());
-        Client { me, servers, options, cache, begun: 0, sessions: vec![], queue, waiting: 0 }
+        Client { me, servers, options, cache, sessions_started: 0, sessions: vec![], queue, waiting: 0 }
     }
 
     /// Processes one input and returns the resulting effects.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         let mut out = vec![];
         match input {
-            Input::Ask(waiter) => self.ask(now, waiter, &mut out),
-            Input::Leave(waiter) => {
+            Input::Request(waiter) => self.enqueue(now, waiter, &mut out),
+            Input::Cancel(waiter) => {
                 self.remove(|w| w.id == waiter);
             }
-            Input::Reply(reply) => self.replied(now, reply, &mut out),
+            Input::Reply(reply) => self.on_reply(now, reply, &mut out),
             Input::Lost(server, id) => {
                 let session = self.sessions.iter_mut().find(|session| session.id == id);
-                session.into_iter().for_each(|session| session.lost(now, server, &self.options));
+                session.into_iter().for_each(|session| session.record_failure(now, server, &self.options));
             }
             Input::Tick => {}
         }
         self.expire(now, &mut out);
         for session in &mut self.sessions {
-            send(session.repeat(now, self.servers.quorum(), &self.options), &mut out);
+            send(session.due_retries(now, self.servers.quorum(), &self.options), &mut out);
         }
         self.begin_sessions(now, &mut out);
         out
@@ -126,7 +127,7 @@ impl Client {
 
     /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
-        let repeats = self.sessions.iter().filter_map(Session::repeats_at);
+        let repeats = self.sessions.iter().filter_map(Session::next_retry_at);
         repeats.chain(self.fails_at()).min()
     }
 
@@ -136,23 +137,23 @@ impl Client {
         self.sessions.iter().filter_map(Session::fails_at).chain(first).min()
     }
 
-    fn ask(&mut self, now: Time, id: WaiterId, out: &mut Vec<Effect>) {
-        if self.waiting >= self.options.waiters {
+    fn enqueue(&mut self, now: Time, id: WaiterId, out: &mut Vec<Effect>) {
+        if self.waiting >= self.options.max_waiters {
             let message = format!("too many pending timestamp requests ({})", self.waiting);
             let error = Error::new(ErrorKind::ProgramLimit, message).hint("Retry when the load is lower.");
-            return out.push(Effect::Answer(id, Err(error)));
+            return out.push(Effect::Respond(id, Err(error)));
         }
         self.waiting += 1;
         self.queue.push_back(Waiter { id, fails_at: now + self.options.timeout });
     }
 
-    fn replied(&mut self, now: Time, reply: Reply, out: &mut Vec<Effect>) {
+    fn on_reply(&mut self, now: Time, reply: Reply, out: &mut Vec<Effect>) {
         // Ignore replies for another incarnation and replies with an impossible clock value.
-        let ours = reply.session.client == self.me && reply.clock <= self.servers.last_clock();
+        let ours = reply.session.client == self.me && reply.clock <= self.servers.max_clock();
         let Some(cached) = self.cache.get_mut(usize::from(reply.server.0)).filter(|_| ours) else { return };
         *cached = reply.clock.max(*cached);
         if let Some(session) = self.sessions.iter_mut().find(|session| session.id == reply.session) {
-            session.replied(reply.server, reply.clock);
+            session.record_reply(reply.server, reply.clock);
         }
         self.advance(now, out);
     }
@@ -163,12 +164,12 @@ impl Client {
         self.sessions.retain_mut(|session| {
             let Some(candidate) = session.candidate(servers.quorum()) else { return true };
             if !is_covered(candidate, cache, servers.quorum()) {
-                send(session.push(now, candidate, cache, options), out);
+                send(session.catch_up_requests(now, candidate, cache, options), out);
                 return true;
             }
-            for (waiter, clock) in session.shares(candidate) {
+            for (waiter, clock) in session.assignments(candidate) {
                 *waiting -= 1;
-                out.push(Effect::Answer(waiter, Ok(servers.timestamp(candidate.server, clock))));
+                out.push(Effect::Respond(waiter, Ok(servers.timestamp(candidate.server, clock))));
             }
             false
         });
@@ -178,26 +179,27 @@ impl Client {
         if self.fails_at().is_some_and(|at| at <= now) {
             let error = self.unavailable();
             let late = self.remove(|waiter| waiter.fails_at <= now);
-            out.extend(late.into_iter().map(|waiter| Effect::Answer(waiter, Err(error.clone()))));
+            out.extend(late.into_iter().map(|waiter| Effect::Respond(waiter, Err(error.clone()))));
         }
     }
 
     /// Removes the matching waiters, and any sessions that are left without waiters.
-    fn remove(&mut self, which: impl Fn(&Waiter) -> bool) -> Vec<WaiterId> {
-        let mut gone: Vec<WaiterId> = self.sessions.iter_mut().flat_map(|session| session.remove(&which)).collect();
+    fn remove(&mut self, predicate: impl Fn(&Waiter) -> bool) -> Vec<WaiterId> {
+        let mut removed: Vec<WaiterId> =
+            self.sessions.iter_mut().flat_map(|session| session.remove(&predicate)).collect();
         self.sessions.retain(|session| !session.is_idle());
-        gone.extend(self.queue.iter().filter(|waiter| which(waiter)).map(|waiter| waiter.id));
-        self.queue.retain(|waiter| !which(waiter));
-        self.waiting -= gone.len();
-        gone
+        removed.extend(self.queue.iter().filter(|waiter| predicate(waiter)).map(|waiter| waiter.id));
+        self.queue.retain(|waiter| !predicate(waiter));
+        self.waiting -= removed.len();
+        removed
     }
 
     fn begin_sessions(&mut self, now: Time, out: &mut Vec<Effect>) {
-        while self.sessions.len() < self.options.sessions && !self.queue.is_empty() {
-            let share = self.queue.len().min(usize::from(self.options.shared.get()));
+        while self.sessions.len() < self.options.max_sessions && !self.queue.is_empty() {
+            let share = self.queue.len().min(usize::from(self.options.max_waiters_per_session.get()));
             let waiters = self.queue.drain(..share).collect();
-            self.begun += 1;
-            let id = SessionId { client: self.me, number: self.begun };
+            self.sessions_started += 1;
+            let id = SessionId { client: self.me, number: self.sessions_started };
             if let Some((session, sends)) = Session::begin(now, id, waiters, self.servers, &self.options) {
                 self.sessions.push(session);
                 send(sends, out);
@@ -206,7 +208,7 @@ impl Client {
     }
 
     fn unavailable(&self) -> Error {
-        let silent = self.sessions.first().map_or(0, |session| session.silent().count());
+        let silent = self.sessions.first().map_or(0, |session| session.unresponsive_servers().count());
         let (quorum, number, timeout) = (self.servers.quorum(), self.servers.number(), self.options.timeout);
         let mut message = format!(
             "could not obtain a timestamp within {timeout:?}: {quorum} of {number} timestamp servers must respond"
@@ -225,7 +227,7 @@ fn is_covered(candidate: Candidate, cache: &[u64], quorum: usize) -> bool {
     cache.iter().filter(|cached| **cached >= candidate.clock).count() >= quorum
 }
 
-fn send(sends: Vec<Send>, out: &mut Vec<Effect>) {
+fn send(sends: Vec<OutgoingRequest>, out: &mut Vec<Effect>) {
     out.extend(sends.into_iter().map(|(server, request)| Effect::Send(server, request)));
 }
 
@@ -233,8 +235,8 @@ impl fmt::Display for Effect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Effect::Send(server, request) => write!(f, "to {server}: {request}"),
-            Effect::Answer(waiter, Ok(timestamp)) => write!(f, "answer {} {timestamp}", waiter.0),
-            Effect::Answer(waiter, Err(error)) => write!(f, "answer {} {} {error}", waiter.0, error.kind().sqlstate()),
+            Effect::Respond(waiter, Ok(timestamp)) => write!(f, "answer {} {timestamp}", waiter.0),
+            Effect::Respond(waiter, Err(error)) => write!(f, "answer {} {} {error}", waiter.0, error.kind().sqlstate()),
         }
     }
 }

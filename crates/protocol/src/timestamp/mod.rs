@@ -76,12 +76,12 @@ pub struct ServerId(pub u8);
 
 /// The number of timestamp servers in a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Servers(u8);
+pub struct ServerCount(u8);
 
 /// The error for an invalid number of timestamp servers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("number of timestamp servers must be odd and at most {max}, not {0}", max = ServerCount::MAX)]
-pub struct BadNumber(pub u8);
+pub struct InvalidServerCount(pub u8);
 
 /// The ID of a client session. It is unique because incarnations are.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -114,17 +114,17 @@ pub struct Reply {
     pub clock: u64,
 }
 
-impl Servers {
+impl ServerCount {
     /// The maximum number of servers. It is limited because every session contacts all of them.
-    pub const MOST: u8 = 31;
+    pub const MAX: u8 = 31;
 
     /// Validates a number of servers.
     ///
     /// # Errors
     /// Fails if the number is too large or even. An even number needs as many responses as the next odd one, and
     /// tolerates no more failures.
-    pub fn new(number: u8) -> Result<Servers, BadNumber> {
-        if number % 2 == 1 && number <= Self::MOST { Ok(Servers(number)) } else { Err(BadNumber(number)) }
+    pub fn new(number: u8) -> Result<ServerCount, InvalidServerCount> {
+        if number % 2 == 1 && number <= Self::MAX { Ok(ServerCount(number)) } else { Err(InvalidServerCount(number)) }
     }
 
     /// Returns the IDs of all servers.
@@ -153,7 +153,7 @@ impl Servers {
     }
 
     /// Returns the maximum clock value, chosen so that all timestamps fit in a SQL `bigint`.
-    fn last_clock(self) -> u64 {
+    fn max_clock(self) -> u64 {
         i64::MAX.unsigned_abs() / u64::from(self.0) - 1
     }
 }
@@ -187,18 +187,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_majority_of_an_odd_number() {
-        let quorums = [1, 3, 5, 31].map(|n| Servers::new(n).map(Servers::quorum));
+    fn quorum_is_majority_of_an_odd_count() {
+        let quorums = [1, 3, 5, 31].map(|n| ServerCount::new(n).map(ServerCount::quorum));
         assert_eq!(quorums, [Ok(1), Ok(2), Ok(3), Ok(16)]);
-        assert_eq!([0, 2, 33].map(Servers::new), [0, 2, 33].map(|n| Err(BadNumber(n))));
-        assert_eq!(BadNumber(4).to_string(), "number of timestamp servers must be odd and at most 31, not 4");
+        assert_eq!([0, 2, 33].map(ServerCount::new), [0, 2, 33].map(|n| Err(InvalidServerCount(n))));
+        assert_eq!(InvalidServerCount(4).to_string(), "number of timestamp servers must be odd and at most 31, not 4");
     }
 
     #[test]
-    fn timestamps_are_ordered_as_clocks_are_and_then_as_servers_are() {
-        let three = Servers(3);
-        let drawn = [(0, 7), (1, 7), (2, 7), (0, 8)].map(|(s, clock)| three.timestamp(ServerId(s), clock).0);
-        assert_eq!(drawn, [21, 22, 23, 24]);
+    fn timestamps_are_ordered_by_clock_then_server() {
+        let three = ServerCount(3);
+        let timestamps = [(0, 7), (1, 7), (2, 7), (0, 8)].map(|(s, clock)| three.timestamp(ServerId(s), clock).0);
+        assert_eq!(timestamps, [21, 22, 23, 24]);
         for timestamp in (0..30).map(Timestamp) {
             let clock = three.clock_at(timestamp);
             assert!(three.timestamp(ServerId(0), clock + 1) > timestamp);
@@ -207,10 +207,10 @@ mod tests {
     }
 
     #[test]
-    fn the_last_clock_of_the_last_server_is_a_bigint() {
-        for number in (1..=Servers::MOST).step_by(2) {
-            let servers = Servers(number);
-            let last = servers.timestamp(ServerId(number - 1), servers.last_clock());
+    fn largest_timestamp_fits_in_bigint() {
+        for number in (1..=ServerCount::MAX).step_by(2) {
+            let servers = ServerCount(number);
+            let last = servers.timestamp(ServerId(number - 1), servers.max_clock());
             assert!(i64::try_from(last.0).is_ok(), "{number} servers: {last}");
         }
     }

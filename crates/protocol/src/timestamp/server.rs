@@ -8,7 +8,7 @@
 //! that the server was opened with. A server that is reopened with that limit therefore continues above every value
 //! that it sent.
 
-use super::{Reply, Request, ServerId, Servers, SessionId};
+use super::{Reply, Request, ServerCount, ServerId, SessionId};
 use crate::time::{Backoff, Time};
 use atoll_model::{Error, ErrorKind};
 use std::collections::VecDeque;
@@ -23,12 +23,12 @@ pub struct Options {
     pub retry: Backoff,
     /// Maximum number of replies that wait for the disk. Further requests are dropped, and the client resends them. 0
     /// is treated as 1, because a catch-up request could otherwise never advance the limit.
-    pub waiting: usize,
+    pub max_waiting: usize,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Options { lease: 1 << 20, retry: Backoff::default(), waiting: 4096 }
+        Options { lease: 1 << 20, retry: Backoff::default(), max_waiting: 4096 }
     }
 }
 
@@ -54,13 +54,13 @@ pub enum Effect {
     /// Durably replace the limit. Responses: `Persisted` or `NotPersisted`.
     Persist(u64),
     /// Log that the session's request was rejected, because it is corrupt or the clock is exhausted.
-    Refuse(SessionId, Error),
+    Reject(SessionId, Error),
 }
 
 /// A timestamp server.
 #[derive(Debug)]
 pub struct Server {
-    servers: Servers,
+    servers: ServerCount,
     id: ServerId,
     options: Options,
     clock: u64,
@@ -76,15 +76,15 @@ enum Write {
     /// No write is in flight.
     Idle,
     /// A write of this limit is in flight.
-    UnderWay(u64),
+    InFlight(u64),
     /// The last write failed and is retried at the given time.
     Retry { at: Time },
 }
 
 impl Server {
-    /// Starts a server with its durable limit. A new server starts with 0 or with the result of [`Servers::clock_at`].
-    pub fn open(now: Time, servers: Servers, id: ServerId, limit: u64, options: Options) -> (Server, Vec<Effect>) {
-        let options = Options { lease: options.lease.max(1), waiting: options.waiting.max(1), ..options };
+    /// Starts a server with its durable limit. A new server starts with 0 or with the result of [`ServerCount::clock_at`].
+    pub fn open(now: Time, servers: ServerCount, id: ServerId, limit: u64, options: Options) -> (Server, Vec<Effect>) {
+        let options = Options { lease: options.lease.max(1), max_waiting: options.max_waiting.max(1), ..options };
         let (write, waiting) = (Write::Idle, VecDeque::new());
         let mut server = Server { servers, id, options, clock: limit, durable: limit, write, failures: 0, waiting };
         let mut out = vec![];
@@ -97,13 +97,13 @@ impl Server {
         let mut out = vec![];
         match input {
             Input::Request(request) => self.tick_clock(request, &mut out),
-            Input::Persisted(limit) if self.write == Write::UnderWay(limit) => {
+            Input::Persisted(limit) if self.write == Write::InFlight(limit) => {
                 self.write = Write::Idle;
                 self.failures = 0;
                 self.durable = limit;
                 self.release(&mut out);
             }
-            Input::NotPersisted(limit) if self.write == Write::UnderWay(limit) => {
+            Input::NotPersisted(limit) if self.write == Write::InFlight(limit) => {
                 self.failures = self.failures.saturating_add(1);
                 self.write = Write::Retry { at: now + self.options.retry.after(self.failures) };
             }
@@ -117,20 +117,20 @@ impl Server {
     pub fn wake_at(&self) -> Option<Time> {
         match self.write {
             Write::Retry { at } => Some(at),
-            Write::Idle | Write::UnderWay(_) => None,
+            Write::Idle | Write::InFlight(_) => None,
         }
     }
 
     fn tick_clock(&mut self, request: Request, out: &mut Vec<Effect>) {
-        let last = self.servers.last_clock();
+        let last = self.servers.max_clock();
         let ticked = self.clock.max(request.above).checked_add(u64::from(request.count.get()));
         let Some(clock) = ticked.filter(|clock| *clock <= last) else {
             let message = format!("clock of timestamp server {} cannot exceed {last}: {request}", self.id);
-            out.push(Effect::Refuse(request.session, Error::new(ErrorKind::ProgramLimit, message)));
+            out.push(Effect::Reject(request.session, Error::new(ErrorKind::ProgramLimit, message)));
             return;
         };
         let durable = clock <= self.durable;
-        if !durable && self.waiting.len() >= self.options.waiting {
+        if !durable && self.waiting.len() >= self.options.max_waiting {
             return;
         }
         self.clock = clock;
@@ -149,13 +149,13 @@ impl Server {
 
     fn write_ahead(&mut self, now: Time, out: &mut Vec<Effect>) {
         let due = match self.write {
-            Write::UnderWay(_) => false,
+            Write::InFlight(_) => false,
             Write::Retry { at } => at <= now,
             Write::Idle => self.durable.saturating_sub(self.clock) < self.options.lease.div_ceil(2),
         };
-        let limit = self.clock.saturating_add(self.options.lease).min(self.servers.last_clock());
+        let limit = self.clock.saturating_add(self.options.lease).min(self.servers.max_clock());
         if due && limit > self.durable {
-            self.write = Write::UnderWay(limit);
+            self.write = Write::InFlight(limit);
             out.push(Effect::Persist(limit));
         }
     }
@@ -166,7 +166,7 @@ impl fmt::Display for Effect {
         match self {
             Effect::Reply(reply) => write!(f, "{reply}"),
             Effect::Persist(limit) => write!(f, "persist {limit}"),
-            Effect::Refuse(session, error) => write!(f, "refuse {session} {} {error}", error.kind().sqlstate()),
+            Effect::Reject(session, error) => write!(f, "refuse {session} {} {error}", error.kind().sqlstate()),
         }
     }
 }

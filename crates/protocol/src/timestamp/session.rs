@@ -3,7 +3,7 @@
 //! Invariant: only replies to this session's own requests count, and at most one request per server is in flight.
 
 use super::client::{Options, WaiterId};
-use super::{Request, ServerId, Servers, SessionId};
+use super::{Request, ServerCount, ServerId, SessionId};
 use crate::attempt::Attempt;
 use crate::time::Time;
 use std::num::NonZeroU16;
@@ -23,12 +23,12 @@ pub(super) struct Session {
     waiters: Vec<Option<Waiter>>,
     count: NonZeroU16,
     /// The state of each server, indexed by server ID.
-    asked: Vec<Asked>,
+    server_states: Vec<ServerState>,
 }
 
 /// The state of one server within a session.
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct ServerState {
     smallest: Option<u64>,
     attempt: Option<Attempt>,
 }
@@ -41,7 +41,7 @@ pub(super) struct Candidate {
 }
 
 /// A request and its destination.
-pub(super) type Send = (ServerId, Request);
+pub(super) type OutgoingRequest = (ServerId, Request);
 
 impl Session {
     /// Starts a session and returns one request for each server. Returns `None` if there are no waiters or too many.
@@ -49,13 +49,13 @@ impl Session {
         now: Time,
         id: SessionId,
         waiters: Vec<Waiter>,
-        servers: Servers,
+        servers: ServerCount,
         options: &Options,
-    ) -> Option<(Session, Vec<Send>)> {
+    ) -> Option<(Session, Vec<OutgoingRequest>)> {
         let count = NonZeroU16::new(u16::try_from(waiters.len()).ok()?)?;
-        let asked = Asked { smallest: None, attempt: Some(Attempt::sent(now, options.answer)) };
-        let asked = vec![asked; servers.number()];
-        let session = Session { id, waiters: waiters.into_iter().map(Some).collect(), count, asked };
+        let state = ServerState { smallest: None, attempt: Some(Attempt::sent(now, options.request_timeout)) };
+        let state = vec![state; servers.number()];
+        let session = Session { id, waiters: waiters.into_iter().map(Some).collect(), count, server_states: state };
         let sends = servers.ids().map(|server| (server, session.request(0))).collect();
         Some((session, sends))
     }
@@ -65,50 +65,58 @@ impl Session {
     }
 
     /// Records a server's reply.
-    pub(super) fn replied(&mut self, server: ServerId, clock: u64) {
+    pub(super) fn record_reply(&mut self, server: ServerId, clock: u64) {
         // A clock below `count` cannot have issued that many values.
         let plausible = clock >= u64::from(self.count.get());
-        if let Some(asked) = self.asked.get_mut(usize::from(server.0)).filter(|_| plausible) {
-            asked.smallest = Some(asked.smallest.map_or(clock, |smallest| smallest.min(clock)));
-            asked.attempt = None;
+        if let Some(state) = self.server_states.get_mut(usize::from(server.0)).filter(|_| plausible) {
+            state.smallest = Some(state.smallest.map_or(clock, |smallest| smallest.min(clock)));
+            state.attempt = None;
         }
     }
 
     /// Records that the request in flight will get no reply.
-    pub(super) fn lost(&mut self, now: Time, server: ServerId, options: &Options) {
-        if let Some(attempt) = self.asked.get_mut(usize::from(server.0)).and_then(|asked| asked.attempt.as_mut()) {
-            attempt.lost(now, options.retry);
+    pub(super) fn record_failure(&mut self, now: Time, server: ServerId, options: &Options) {
+        if let Some(attempt) =
+            self.server_states.get_mut(usize::from(server.0)).and_then(|state| state.attempt.as_mut())
+        {
+            attempt.record_failure(now, options.retry);
         }
     }
 
     /// Returns the M-th smallest reply, once M servers have replied.
     pub(super) fn candidate(&self, quorum: usize) -> Option<Candidate> {
-        let replies = self.replies().filter_map(|(server, asked)| Some(Candidate { clock: asked.smallest?, server }));
+        let replies = self.replies().filter_map(|(server, state)| Some(Candidate { clock: state.smallest?, server }));
         let mut replies: Vec<Candidate> = replies.collect();
         replies.sort_unstable();
         replies.get(quorum.checked_sub(1)?).copied()
     }
 
     /// Returns catch-up requests for the servers that have replied and are behind the candidate.
-    pub(super) fn push(&mut self, now: Time, candidate: Candidate, cache: &[u64], options: &Options) -> Vec<Send> {
+    pub(super) fn catch_up_requests(
+        &mut self,
+        now: Time,
+        candidate: Candidate,
+        cache: &[u64],
+        options: &Options,
+    ) -> Vec<OutgoingRequest> {
         let request = self.request(candidate.clock);
-        let lagging = self.asked.iter_mut().zip(cache).zip(0..).filter(|((asked, cached), _)| {
-            asked.smallest.is_some() && asked.attempt.is_none() && **cached < candidate.clock
+        let lagging = self.server_states.iter_mut().zip(cache).zip(0..).filter(|((state, cached), _)| {
+            state.smallest.is_some() && state.attempt.is_none() && **cached < candidate.clock
         });
-        let send = lagging.map(|((asked, _), server)| {
-            asked.attempt = Some(Attempt::sent(now, options.answer));
+        let send = lagging.map(|((state, _), server)| {
+            state.attempt = Some(Attempt::sent(now, options.request_timeout));
             (ServerId(server), request)
         });
         send.collect()
     }
 
     /// Returns the unanswered requests that are due to be resent.
-    pub(super) fn repeat(&mut self, now: Time, quorum: usize, options: &Options) -> Vec<Send> {
+    pub(super) fn due_retries(&mut self, now: Time, quorum: usize, options: &Options) -> Vec<OutgoingRequest> {
         let request = self.request(self.candidate(quorum).map_or(0, |candidate| candidate.clock));
         let mut sends = vec![];
-        for (asked, server) in self.asked.iter_mut().zip(0..) {
-            if let Some(attempt) = &mut asked.attempt
-                && attempt.poll(now, options.answer, options.retry)
+        for (state, server) in self.server_states.iter_mut().zip(0..) {
+            if let Some(attempt) = &mut state.attempt
+                && attempt.poll(now, options.request_timeout, options.retry)
             {
                 sends.push((ServerId(server), request));
             }
@@ -117,8 +125,8 @@ impl Session {
     }
 
     /// Returns the time of the next request timeout or retry.
-    pub(super) fn repeats_at(&self) -> Option<Time> {
-        self.asked.iter().filter_map(|asked| asked.attempt.as_ref()).map(Attempt::wake_at).min()
+    pub(super) fn next_retry_at(&self) -> Option<Time> {
+        self.server_states.iter().filter_map(|state| state.attempt.as_ref()).map(Attempt::wake_at).min()
     }
 
     /// Returns the deadline of the oldest waiter.
@@ -127,15 +135,15 @@ impl Session {
     }
 
     /// Returns each waiter with the value that it gets from `candidate`.
-    pub(super) fn shares(&self, candidate: Candidate) -> impl Iterator<Item = (WaiterId, u64)> {
+    pub(super) fn assignments(&self, candidate: Candidate) -> impl Iterator<Item = (WaiterId, u64)> {
         let first = candidate.clock + 1 - u64::from(self.count.get());
         self.waiters.iter().zip(first..).filter_map(|(waiter, clock)| Some((waiter.as_ref()?.id, clock)))
     }
 
     /// Removes the matching waiters and returns their IDs.
-    pub(super) fn remove(&mut self, which: impl Fn(&Waiter) -> bool) -> Vec<WaiterId> {
-        let gone = self.waiters.iter_mut().filter(|place| place.as_ref().is_some_and(&which));
-        gone.filter_map(Option::take).map(|waiter| waiter.id).collect()
+    pub(super) fn remove(&mut self, predicate: impl Fn(&Waiter) -> bool) -> Vec<WaiterId> {
+        let removed = self.waiters.iter_mut().filter(|slot| slot.as_ref().is_some_and(&predicate));
+        removed.filter_map(Option::take).map(|waiter| waiter.id).collect()
     }
 
     /// Returns true if no waiters are left.
@@ -145,11 +153,11 @@ impl Session {
 
     /// Returns the servers that have not replied at all. A server with only a catch-up request outstanding is not
     /// included.
-    pub(super) fn silent(&self) -> impl Iterator<Item = ServerId> {
-        self.replies().filter(|(_, asked)| asked.smallest.is_none()).map(|(server, _)| server)
+    pub(super) fn unresponsive_servers(&self) -> impl Iterator<Item = ServerId> {
+        self.replies().filter(|(_, state)| state.smallest.is_none()).map(|(server, _)| server)
     }
 
-    fn replies(&self) -> impl Iterator<Item = (ServerId, &Asked)> {
-        (0..).map(ServerId).zip(&self.asked)
+    fn replies(&self) -> impl Iterator<Item = (ServerId, &ServerState)> {
+        (0..).map(ServerId).zip(&self.server_states)
     }
 }

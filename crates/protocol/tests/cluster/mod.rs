@@ -6,7 +6,9 @@
 mod checks;
 
 use atoll_model::{ClusterId, NodeId};
-use atoll_protocol::membership::{Address, Body, Claim, Effect, Input, Membership, Message, Options, State, UPDATES};
+use atoll_protocol::membership::{
+    Address, Body, Claim, Effect, Input, MAX_UPDATES, Membership, Message, Options, State,
+};
 use atoll_protocol::{Incarnation, Time};
 use atoll_sim::Rng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +18,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Faults {
     pub(crate) loss: usize,
-    pub(crate) copies: usize,
+    pub(crate) duplicates: usize,
     /// Probability that a message is delayed by up to 3 s.
     pub(crate) slow: usize,
     /// Probability that a node pauses for up to 20 s.
@@ -52,7 +54,7 @@ pub(crate) struct Counts {
     pub(crate) wrongly_suspected: u64,
     pub(crate) wrongly_down: u64,
     /// Such false positives for nodes that never paused.
-    pub(crate) of_the_wakeful: u64,
+    pub(crate) false_positives_without_pause: u64,
     /// Transitions from suspect or down back to alive.
     pub(crate) refuted: u64,
     pub(crate) rightly_down: u64,
@@ -61,7 +63,7 @@ pub(crate) struct Counts {
     pub(crate) pauses: u64,
 }
 
-struct Flight {
+struct InFlightMessage {
     to: usize,
     message: Message,
     /// The send time of this ping, or of the ping that this message acknowledges.
@@ -75,17 +77,17 @@ struct Node {
     rate: u64,
     asleep: u64,
     has_slept: bool,
-    goodbye: Option<Goodbye>,
-    inbox: Vec<Flight>,
-    believed: BTreeMap<NodeId, Claim>,
+    leaving: Option<LeaveState>,
+    inbox: Vec<InFlightMessage>,
+    claims: BTreeMap<NodeId, Claim>,
 }
 
 /// The state of an incarnation that is leaving.
-struct Goodbye {
+struct LeaveState {
     /// The start of the leave, on the node's own clock.
     at: Time,
     /// The nodes that it considers alive, each with the incarnation that it has recorded.
-    told: Vec<(usize, u32)>,
+    recipients: Vec<(usize, u32)>,
 }
 
 /// The simulated cluster.
@@ -95,7 +97,7 @@ pub(crate) struct Cluster {
     size: Size,
     now: u64,
     nodes: Vec<Node>,
-    flights: BTreeMap<(u64, u64), Flight>,
+    flights: BTreeMap<(u64, u64), InFlightMessage>,
     sequence: u64,
     cuts: BTreeSet<(usize, usize)>,
     /// The incarnations that were instructed to leave.
@@ -111,13 +113,13 @@ impl Cluster {
     /// Injects faults, then heals the cluster and checks that all nodes converge in time.
     pub(crate) fn run(&mut self) {
         for _ in 0..self.size.seconds {
-            self.trouble();
-            self.pass(1000);
+            self.inject_faults();
+            self.advance(1000);
         }
         self.heal();
         // Allow for the slowest message in flight and the slowest clock.
-        let bound = self.size.options.agreement(self.size.nodes).as_millis() as u64;
-        self.pass(3000 + bound + bound * self.faults.skew as u64 / MILLION + 100);
+        let bound = self.size.options.convergence_time(self.size.nodes).as_millis() as u64;
+        self.advance(3000 + bound + bound * self.faults.skew as u64 / MILLION + 100);
         self.check_agreement();
     }
 
@@ -130,9 +132,9 @@ impl Cluster {
             rate: MILLION - faults.skew as u64 + rng.below(2 * faults.skew + 1) as u64,
             asleep: 0,
             has_slept: false,
-            goodbye: None,
+            leaving: None,
             inbox: vec![],
-            believed: BTreeMap::new(),
+            claims: BTreeMap::new(),
         };
         let nodes = (0..size.nodes).map(|_| node(&mut rng)).collect();
         let mut cluster = Cluster {
@@ -148,25 +150,25 @@ impl Cluster {
             counts: Counts::default(),
             traced,
         };
-        cluster.say(format_args!("{size:?} {faults:?}"));
+        cluster.trace(format_args!("{size:?} {faults:?}"));
         (0..size.nodes).for_each(|at| cluster.start(at));
         cluster
     }
 
-    fn say(&self, what: std::fmt::Arguments<'_>) {
+    fn trace(&self, message: std::fmt::Arguments<'_>) {
         if self.traced {
-            println!("{:>9} {what}", self.now);
+            println!("{:>9} {message}", self.now);
         }
     }
 
     // Fault injection.
 
-    fn trouble(&mut self) {
+    fn inject_faults(&mut self) {
         for at in 0..self.nodes.len() {
             let may_sleep = self.faults.sleeper.is_none_or(|sleeper| sleeper == at);
             if may_sleep && self.rng.chance(self.faults.sleeps) {
-                let most = if self.rng.chance(300) { 20_000 } else { 2_000 };
-                self.sleep(at, most);
+                let max_millis = if self.rng.chance(300) { 20_000 } else { 2_000 };
+                self.sleep(at, max_millis);
             }
             if self.nodes[at].machine.is_none() {
                 if self.rng.chance(100) {
@@ -202,37 +204,37 @@ impl Cluster {
             }
         }
         let cuts = self.cuts.len();
-        self.say(format_args!("CUT, {cuts} now"));
+        self.trace(format_args!("CUT, {cuts} now"));
     }
 
     fn leave(&mut self, at: usize) {
         let (local, node) = (self.local(at), &self.nodes[at]);
         let Some(machine) = node.machine.as_ref().filter(|_| node.asleep <= self.now) else { return };
-        if node.goodbye.is_none() {
+        if node.leaving.is_none() {
             let claim = |n: usize| machine.claim(id(n)).filter(|claim| n != at && !is_gone(claim.state()));
-            let told = (0..self.nodes.len()).filter_map(|n| Some((n, claim(n)?.run))).collect();
+            let recipients = (0..self.nodes.len()).filter_map(|n| Some((n, claim(n)?.run))).collect();
             self.leavers.insert(Incarnation { node: id(at), run: node.run });
-            self.nodes[at].goodbye = Some(Goodbye { at: local, told });
+            self.nodes[at].leaving = Some(LeaveState { at: local, recipients });
         }
-        self.say(format_args!("LEAVE {}", id(at)));
+        self.trace(format_args!("LEAVE {}", id(at)));
         self.step(at, Input::Leave);
     }
 
-    fn sleep(&mut self, at: usize, most: usize) {
+    fn sleep(&mut self, at: usize, max_millis: usize) {
         let node = &mut self.nodes[at];
-        node.asleep = node.asleep.max(self.now + self.rng.below(most) as u64);
+        node.asleep = node.asleep.max(self.now + self.rng.below(max_millis) as u64);
         node.has_slept = true;
         let until = node.asleep;
-        self.say(format_args!("SLEEP {} until {until}", id(at)));
+        self.trace(format_args!("SLEEP {} until {until}", id(at)));
     }
 
     pub(crate) fn crash(&mut self, at: usize) {
-        self.say(format_args!("CRASH {}", id(at)));
+        self.trace(format_args!("CRASH {}", id(at)));
         self.nodes[at].machine = None;
         self.nodes[at].inbox.clear();
         if self.faults.refusing {
             // The host closes the connections and refuses the peers' attempts to reconnect.
-            (0..self.nodes.len()).for_each(|other| self.step(other, Input::Absent(id(at))));
+            (0..self.nodes.len()).for_each(|other| self.step(other, Input::ConnectionRefused(id(at))));
         }
     }
 
@@ -241,14 +243,14 @@ impl Cluster {
         let (options, local) = (self.size.options, self.local(at));
         let node = &mut self.nodes[at];
         node.run += 1;
-        node.goodbye = None;
+        node.leaving = None;
         // End the previous incarnation's pause, or the new one would miss its seed addresses.
         node.asleep = node.asleep.min(self.now);
-        node.believed.clear();
+        node.claims.clear();
         let me = Incarnation { node: id(at), run: node.run };
         node.machine = Some(Membership::begin(local, options, CLUSTER, me, address(at), 0));
         self.counts.restarts += u64::from(me.run > 1);
-        self.say(format_args!("START {}-{}", me.node, me.run));
+        self.trace(format_args!("START {}-{}", me.node, me.run));
         // Every node has the first node as a seed, and some have others too.
         let seeds = seeds.into_iter().enumerate().filter(|(seed, _)| *seed == 0 || self.rng.chance(300));
         let seeds = seeds.map(|(_, seed)| seed).collect();
@@ -256,7 +258,7 @@ impl Cluster {
     }
 
     fn heal(&mut self) {
-        self.say(format_args!("HEAL"));
+        self.trace(format_args!("HEAL"));
         self.cuts.clear();
         let Faults { skew, refusing, .. } = self.faults;
         self.faults = Faults { skew, refusing, ..Faults::default() };
@@ -277,7 +279,7 @@ impl Cluster {
     }
 
     /// Returns the time at which a node must wake up if no message arrives.
-    fn next_of(&self, at: usize) -> Option<u64> {
+    fn next_wakeup(&self, at: usize) -> Option<u64> {
         let node = &self.nodes[at];
         let alarm = node.machine.as_ref()?.wake_at()?;
         let alarm = ((alarm.0.saturating_sub(node.offset)) * MILLION).div_ceil(node.rate);
@@ -285,10 +287,10 @@ impl Cluster {
         Some(alarm.max(node.asleep).min(inbox).max(self.now))
     }
 
-    pub(crate) fn pass(&mut self, millis: u64) {
+    pub(crate) fn advance(&mut self, millis: u64) {
         let end = self.now + millis;
         loop {
-            let node = (0..self.nodes.len()).filter_map(|at| Some((self.next_of(at)?, at))).min();
+            let node = (0..self.nodes.len()).filter_map(|at| Some((self.next_wakeup(at)?, at))).min();
             let flight = self.flights.first_key_value().map(|(key, _)| key.0);
             match (node, flight) {
                 (Some((time, at)), flight) if time <= end && flight.is_none_or(|flight| time <= flight) => {
@@ -319,7 +321,7 @@ impl Cluster {
         self.step(at, Input::Tick);
     }
 
-    fn deliver(&mut self, flight: Flight) {
+    fn deliver(&mut self, flight: InFlightMessage) {
         let at = flight.to;
         let node = &mut self.nodes[at];
         if node.machine.is_none() {
@@ -329,8 +331,8 @@ impl Cluster {
             node.inbox.push(flight);
             return;
         }
-        let Flight { message, ping, .. } = flight;
-        self.say(format_args!("{} -> {}: {message}", message.from.node, id(at)));
+        let InFlightMessage { message, ping, .. } = flight;
+        self.trace(format_args!("{} -> {}: {message}", message.from.node, id(at)));
         self.counts.messages += 1;
         if let Body::Ack(_) = message.body {
             let trip = Duration::from_millis(self.now - ping);
@@ -357,13 +359,13 @@ impl Cluster {
                 }
                 Effect::Changed(run, state) => self.changed(at, run, state),
                 Effect::Paused(_) => self.counts.pauses += 1,
-                Effect::Over => {
-                    self.say(format_args!("OVER {}", id(at)));
+                Effect::Terminated => {
+                    self.trace(format_args!("OVER {}", id(at)));
                     self.check_goodbye(at, local);
                     self.nodes[at].machine = None;
                 }
                 // These concern only messages to or from earlier incarnations, because there is no other cluster.
-                Effect::Refuse(..) | Effect::RefusedBy(..) => {}
+                Effect::Rejected(..) | Effect::RejectedBy(..) => {}
             }
         }
         self.check(at);
@@ -371,22 +373,22 @@ impl Cluster {
 
     fn send(&mut self, from: usize, to: &Address, message: Message, ping: u64) {
         if let Body::Ping(heartbeat) | Body::Ack(heartbeat) = &message.body {
-            assert!(heartbeat.gossip.len() <= UPDATES, "{} updates in a message", heartbeat.gossip.len());
+            assert!(heartbeat.gossip.len() <= MAX_UPDATES, "{} updates in a message", heartbeat.gossip.len());
         }
         let Some(to) = (0..self.nodes.len()).find(|at| address(*at) == *to) else { panic!("no node at {to}") };
         if self.cuts.contains(&(from, to)) || self.rng.chance(self.faults.loss) {
             return;
         }
         if self.faults.refusing && self.nodes[to].machine.is_none() {
-            self.step(from, Input::Absent(id(to)));
+            self.step(from, Input::ConnectionRefused(id(to)));
             return;
         }
-        let copies = 1 + usize::from(self.rng.chance(self.faults.copies));
+        let copies = 1 + usize::from(self.rng.chance(self.faults.duplicates));
         for _ in 0..copies {
-            let most = if self.rng.chance(self.faults.slow) { 3000 } else { 20 };
-            let at = self.now + 1 + self.rng.below(most) as u64;
+            let max_millis = if self.rng.chance(self.faults.slow) { 3000 } else { 20 };
+            let at = self.now + 1 + self.rng.below(max_millis) as u64;
             self.sequence += 1;
-            self.flights.insert((at, self.sequence), Flight { to, message: message.clone(), ping });
+            self.flights.insert((at, self.sequence), InFlightMessage { to, message: message.clone(), ping });
         }
     }
 }

@@ -11,7 +11,7 @@ mod checks;
 use atoll_model::NodeId;
 use atoll_protocol::election::Fence;
 use atoll_protocol::election::holder::{Effect, Holder, Input, Options, Proposal, Register};
-use atoll_protocol::election::nomination::{Candidate, Nomination, Policy, Position, Question};
+use atoll_protocol::election::nomination::{Candidate, Nomination, NominationRequest, Policy, Position};
 use atoll_protocol::membership::State;
 use atoll_protocol::{Incarnation, Time};
 use atoll_sim::Rng;
@@ -25,7 +25,7 @@ pub(crate) struct Faults {
     pub(crate) nodes: usize,
     pub(crate) policy: Policy,
     pub(crate) loss: usize,
-    pub(crate) copies: usize,
+    pub(crate) duplicates: usize,
     /// Probability that a message or the application of an entry is delayed by up to 10 s.
     pub(crate) slow: usize,
     pub(crate) sleeps: usize,
@@ -35,12 +35,12 @@ pub(crate) struct Faults {
     pub(crate) stops: usize,
     /// Maximum error of clock rates, in parts per million.
     pub(crate) skew: u64,
-    pub(crate) broken: Broken,
+    pub(crate) bug: InjectedBug,
 }
 
 /// A deliberately injected bug, used to verify that the checks detect it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Broken {
+pub(crate) enum InjectedBug {
     Nothing,
     /// The register accepts any proposal for a later epoch or renewal.
     Register,
@@ -78,19 +78,19 @@ enum Event {
     /// The next entry reaches a node.
     Entry(usize),
     /// An input reaches an incarnation of a node.
-    Input(usize, u32, Heard),
+    Input(usize, u32, DelayedInput),
     /// A holder's action reaches a resource.
     Act(usize, u64),
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Heard {
-    Nominated { question: u64, nominee: Option<NodeId>, stands_after: Option<Duration> },
+enum DelayedInput {
+    Nominated { request_id: u64, nominee: Option<NodeId>, candidacy_delay: Option<Duration> },
     CaughtUp(Incarnation),
 }
 
 /// The state of the simulation.
-pub(crate) struct Holders {
+pub(crate) struct HolderSimulation {
     rng: Rng,
     faults: Faults,
     options: Options,
@@ -104,7 +104,7 @@ pub(crate) struct Holders {
     stopped: u64,
     leases: Vec<Option<Lease>>,
     /// For each epoch, the latest time until which nodes authorized by its holder may act.
-    let_until: BTreeMap<u64, u64>,
+    authorized_until: BTreeMap<u64, u64>,
     holders: BTreeMap<u64, Incarnation>,
     fences: Vec<(Fence, u64)>,
     pub(crate) counts: Counts,
@@ -114,23 +114,23 @@ pub(crate) struct Holders {
 const STEPS: usize = 600;
 const MILLION: u64 = 1_000_000;
 
-impl Holders {
+impl HolderSimulation {
     /// Injects faults, then heals the cluster and checks that a holder is elected in time.
     pub(crate) fn run(&mut self) {
         for _ in 0..STEPS {
-            self.trouble();
-            self.pass(100);
+            self.inject_faults();
+            self.advance(100);
         }
         self.heal();
         // Allow for messages in flight, the wait for the last lease, and one failed nomination per node, because a
         // node's view may be outdated.
         let lease = self.options.lease.as_millis() as u64;
-        let wait = self.options.wait().as_millis() as u64;
-        self.pass(10_000 + (wait + lease * (self.nodes.len() as u64 + 2)) * 11 / 10);
+        let wait = self.options.takeover_wait().as_millis() as u64;
+        self.advance(10_000 + (wait + lease * (self.nodes.len() as u64 + 2)) * 11 / 10);
         self.check_held();
     }
 
-    pub(crate) fn new(seed: u64, faults: Faults, options: Options, traced: bool) -> Holders {
+    pub(crate) fn new(seed: u64, faults: Faults, options: Options, traced: bool) -> HolderSimulation {
         let mut rng = Rng::new(seed);
         let node = |rng: &mut Rng| Node {
             machine: None,
@@ -147,7 +147,7 @@ impl Holders {
             inbox: vec![],
         };
         let nodes = (0..faults.nodes).map(|_| node(&mut rng)).collect();
-        let mut world = Holders {
+        let mut simulation = HolderSimulation {
             rng,
             faults,
             options,
@@ -159,38 +159,38 @@ impl Holders {
             log: vec![],
             stopped: 0,
             leases: vec![None; faults.nodes],
-            let_until: BTreeMap::new(),
+            authorized_until: BTreeMap::new(),
             holders: BTreeMap::new(),
             fences: vec![(Fence::default(), 0); 2],
             counts: Counts::default(),
             traced,
         };
-        world.say(format_args!("{faults:?}"));
-        (0..faults.nodes).for_each(|at| world.start(at));
-        world
+        simulation.trace(format_args!("{faults:?}"));
+        (0..faults.nodes).for_each(|at| simulation.start(at));
+        simulation
     }
 
-    fn say(&self, what: std::fmt::Arguments<'_>) {
+    fn trace(&self, message: std::fmt::Arguments<'_>) {
         if self.traced {
-            println!("{:>8} {what}", self.now);
+            println!("{:>8} {message}", self.now);
         }
     }
 
     // Fault injection.
 
-    fn trouble(&mut self) {
+    fn inject_faults(&mut self) {
         for at in 0..self.nodes.len() {
             if self.rng.chance(self.faults.sleeps) {
                 let until = self.now + self.rng.below(8000) as u64;
                 self.nodes[at].asleep = until.max(self.nodes[at].asleep);
-                self.say(format_args!("SLEEP {} until {until}", id(at)));
+                self.trace(format_args!("SLEEP {} until {until}", id(at)));
             }
             if self.nodes[at].machine.is_none() {
                 if self.rng.chance(100) {
                     self.start(at);
                 }
             } else if self.rng.chance(self.faults.crashes) {
-                self.say(format_args!("CRASH {}", id(at)));
+                self.trace(format_args!("CRASH {}", id(at)));
                 let node = &mut self.nodes[at];
                 node.machine = None;
                 node.inbox.retain(|event| matches!(event, Event::Entry(_)));
@@ -198,20 +198,20 @@ impl Holders {
             }
             if self.rng.chance(self.faults.handovers) {
                 let to = self.rng.below(self.nodes.len());
-                let successor = self.run_of(to);
+                let successor = self.incarnation_of(to);
                 self.step(at, Input::HandOver(successor));
             }
             if self.rng.chance(self.faults.handovers)
                 && let Some(epoch) = self.register.map(|register| register.epoch)
             {
-                self.step(at, Input::BrokenOff(epoch));
+                self.step(at, Input::Interrupted(epoch));
             }
             self.act(at);
         }
         if self.rng.chance(self.faults.stops) {
             self.stopped = self.now + self.rng.below(10_000) as u64;
             let stopped = self.stopped;
-            self.say(format_args!("NO MAJORITY until {stopped}"));
+            self.trace(format_args!("NO MAJORITY until {stopped}"));
         }
     }
 
@@ -222,14 +222,14 @@ impl Holders {
         let register = node.applied.checked_sub(1).map(|last| self.log[last]);
         let me = Incarnation { node: id(at), run: node.run };
         node.machine = Some(Holder::begin(local, options, me, register));
-        self.say(format_args!("START {}-{}", me.node, me.run));
+        self.trace(format_args!("START {}-{}", me.node, me.run));
         self.step(at, Input::Tick);
     }
 
     fn heal(&mut self) {
-        self.say(format_args!("HEAL"));
+        self.trace(format_args!("HEAL"));
         let quiet =
-            Faults { loss: 0, copies: 0, slow: 0, sleeps: 0, crashes: 0, handovers: 0, stops: 0, ..self.faults };
+            Faults { loss: 0, duplicates: 0, slow: 0, sleeps: 0, crashes: 0, handovers: 0, stops: 0, ..self.faults };
         self.faults = quiet;
         self.stopped = self.now;
         for at in 0..self.nodes.len() {
@@ -248,22 +248,22 @@ impl Holders {
     }
 
     /// Returns the earliest real time at which a node's clock shows `local`.
-    fn when(&self, at: usize, local: Time) -> u64 {
+    fn real_time_of(&self, at: usize, local: Time) -> u64 {
         let node = &self.nodes[at];
         (local.0.saturating_sub(node.offset) * MILLION).div_ceil(node.rate)
     }
 
-    fn next_of(&self, at: usize) -> Option<u64> {
+    fn next_wakeup(&self, at: usize) -> Option<u64> {
         let node = &self.nodes[at];
-        let alarm = node.machine.as_ref()?.wake_at().map_or(u64::MAX, |alarm| self.when(at, alarm));
+        let alarm = node.machine.as_ref()?.wake_at().map_or(u64::MAX, |alarm| self.real_time_of(at, alarm));
         let inbox = if node.inbox.is_empty() { u64::MAX } else { node.asleep };
         Some(alarm.max(node.asleep).min(inbox).max(self.now))
     }
 
-    fn pass(&mut self, millis: u64) {
+    fn advance(&mut self, millis: u64) {
         let end = self.now + millis;
         loop {
-            let node = (0..self.nodes.len()).filter_map(|at| Some((self.next_of(at)?, at))).min();
+            let node = (0..self.nodes.len()).filter_map(|at| Some((self.next_wakeup(at)?, at))).min();
             let event = self.events.first_key_value().map(|(key, _)| key.0);
             match (node, event) {
                 (Some((time, at)), event) if time <= end && event.is_none_or(|event| time <= event) => {
@@ -273,7 +273,7 @@ impl Holders {
                 (_, Some(time)) if time <= end => {
                     self.now = time.max(self.now);
                     if let Some((_, event)) = self.events.pop_first() {
-                        self.happen(event);
+                        self.handle_event(event);
                     }
                 }
                 _ => break,
@@ -290,54 +290,54 @@ impl Holders {
             self.step(at, Input::Tick);
         }
         for event in std::mem::take(&mut self.nodes[at].inbox) {
-            self.happen(event);
+            self.handle_event(event);
         }
         self.step(at, Input::Tick);
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
             Event::Proposal(proposal) if self.now < self.stopped => {
                 let until = self.stopped;
                 if self.rng.chance(500) {
-                    self.at(until, Event::Proposal(proposal));
+                    self.schedule_at(until, Event::Proposal(proposal));
                 }
             }
             Event::Proposal(proposal) => self.propose(&proposal),
             Event::Entry(at) if self.nodes[at].asleep > self.now => self.nodes[at].inbox.push(event),
             Event::Entry(at) => self.apply(at),
-            Event::Input(at, run, heard) => {
+            Event::Input(at, run, delayed) => {
                 if self.nodes[at].run != run || self.nodes[at].machine.is_none() {
                     return;
                 }
                 if self.nodes[at].asleep > self.now {
                     return self.nodes[at].inbox.push(event);
                 }
-                let input = match heard {
-                    Heard::Nominated { question, nominee, stands_after } => {
-                        Input::Nominated { question, nominee, stands_after }
+                let input = match delayed {
+                    DelayedInput::Nominated { request_id, nominee, candidacy_delay } => {
+                        Input::Nominated { request_id, nominee, candidacy_delay }
                     }
-                    Heard::CaughtUp(successor) => Input::CaughtUp(successor),
+                    DelayedInput::CaughtUp(successor) => Input::CaughtUp(successor),
                 };
                 self.step(at, input);
             }
-            Event::Act(place, epoch) => self.acted(place, epoch),
+            Event::Act(resource, epoch) => self.apply_action(resource, epoch),
         }
     }
 
     fn propose(&mut self, proposal: &Proposal) {
         let before = self.register;
-        let broken = self.faults.broken == Broken::Register
+        let broken = self.faults.bug == InjectedBug::Register
             && before
                 .is_some_and(|before| (before.epoch, before.renewal) < (proposal.value.epoch, proposal.value.renewal));
         if broken {
             self.register = Some(proposal.value);
         }
-        if !broken && !Register::change(&mut self.register, proposal) {
+        if !broken && !Register::compare_and_set(&mut self.register, proposal) {
             return;
         }
         self.log.push(proposal.value);
-        self.say(format_args!("REGISTER {}", proposal.value));
+        self.trace(format_args!("REGISTER {}", proposal.value));
         let value = proposal.value;
         if before.is_none_or(|before| before.epoch < value.epoch) {
             self.counts.epochs += 1;
@@ -346,7 +346,7 @@ impl Holders {
             self.counts.renewals += 1;
         }
         for at in 0..self.nodes.len() {
-            self.later(Event::Entry(at));
+            self.schedule_delayed(Event::Entry(at));
         }
     }
 
@@ -359,15 +359,15 @@ impl Holders {
         }
     }
 
-    fn at(&mut self, time: u64, event: Event) {
+    fn schedule_at(&mut self, time: u64, event: Event) {
         self.sequence += 1;
         self.events.insert((time, self.sequence), event);
     }
 
-    fn later(&mut self, event: Event) {
-        let most = if self.rng.chance(self.faults.slow) { 10_000 } else { 30 };
-        let time = self.now + 1 + self.rng.below(most) as u64;
-        self.at(time, event);
+    fn schedule_delayed(&mut self, event: Event) {
+        let max_delay = if self.rng.chance(self.faults.slow) { 10_000 } else { 30 };
+        let time = self.now + 1 + self.rng.below(max_delay) as u64;
+        self.schedule_at(time, event);
     }
 
     fn step(&mut self, at: usize, input: Input) {
@@ -378,23 +378,27 @@ impl Holders {
         let effects = machine.step(local, input);
         self.check(at);
         for effect in effects {
-            self.say(format_args!("{}: {effect}", id(at)));
+            self.trace(format_args!("{}: {effect}", id(at)));
             match effect {
                 Effect::Propose(proposal) => {
-                    for _ in 0..1 + usize::from(self.rng.chance(self.faults.copies)) {
+                    for _ in 0..1 + usize::from(self.rng.chance(self.faults.duplicates)) {
                         if !self.rng.chance(self.faults.loss) {
-                            self.later(Event::Proposal(proposal));
+                            self.schedule_delayed(Event::Proposal(proposal));
                         }
                     }
                 }
                 Effect::Begin { .. } => self.counts.begun += 1,
-                Effect::Nominate { question, without } => {
-                    let (nominee, stands_after) = self.nominate(at, &without);
-                    self.later(Event::Input(at, run, Heard::Nominated { question, nominee, stands_after }));
+                Effect::Nominate { request_id, excluded } => {
+                    let (nominee, candidacy_delay) = self.nominate(at, &excluded);
+                    self.schedule_delayed(Event::Input(
+                        at,
+                        run,
+                        DelayedInput::Nominated { request_id, nominee, candidacy_delay },
+                    ));
                 }
                 Effect::CatchUp(successor) => {
                     if !self.rng.chance(self.faults.loss) {
-                        self.later(Event::Input(at, run, Heard::CaughtUp(successor)));
+                        self.schedule_delayed(Event::Input(at, run, DelayedInput::CaughtUp(successor)));
                     }
                 }
                 Effect::Stop { .. } | Effect::HandOverFailed(_) => {}
@@ -403,7 +407,7 @@ impl Holders {
     }
 
     /// Makes a nomination from this node's view of its peers, which may be wrong.
-    fn nominate(&mut self, at: usize, without: &BTreeSet<NodeId>) -> (Option<NodeId>, Option<Duration>) {
+    fn nominate(&mut self, at: usize, excluded: &BTreeSet<NodeId>) -> (Option<NodeId>, Option<Duration>) {
         let mut candidates = vec![];
         for (n, node) in self.nodes.iter().enumerate() {
             let wrong = self.faults.loss > 0 && self.rng.chance(100);
@@ -418,17 +422,17 @@ impl Holders {
                 load: 0,
             });
         }
-        let nomination = Nomination::of(&Question {
+        let nomination = Nomination::of(&NominationRequest {
             policy: self.faults.policy,
             candidates: &candidates,
-            sitting: None,
-            without,
+            incumbent: None,
+            excluded,
             quorum: self.nodes.len() / 2 + 1,
             random: self.rng.below(usize::MAX) as u64,
             timeouts: (Duration::from_millis(150), Duration::from_millis(300)),
             margin: 20,
         });
-        (nomination.nominee(), nomination.stands_after(id(at)))
+        (nomination.nominee(), nomination.candidacy_delay(id(at)))
     }
 
     /// Checks whether the node is the holder and, if so, sends an action that arrives after an arbitrary delay.
@@ -436,14 +440,14 @@ impl Holders {
         let local = self.local(at);
         let asleep = self.nodes[at].asleep > self.now;
         let Some(machine) = self.nodes[at].machine.as_ref().filter(|_| !asleep) else { return };
-        if let Some(epoch) = machine.holds(local) {
+        if let Some(epoch) = machine.held_epoch(local) {
             self.check_acting(at);
-            let place = self.rng.below(self.fences.len());
-            self.later(Event::Act(place, epoch));
+            let resource = self.rng.below(self.fences.len());
+            self.schedule_delayed(Event::Act(resource, epoch));
         }
     }
 
-    fn run_of(&self, at: usize) -> Incarnation {
+    fn incarnation_of(&self, at: usize) -> Incarnation {
         Incarnation { node: id(at), run: self.nodes[at].run }
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! Invariant: the [`Oracle`] derives logs from the members and from proposals, never from a driver's history.
 
-use super::member::{Member, Order};
-use super::{SITES, World, site};
-use atoll_protocol::group::{Answer, Epoch, Index, Progress, Request, Rule, Standing};
+use super::member::{Member, SentRequest};
+use super::{GroupSimulation, SITES, site};
+use atoll_protocol::group::{Epoch, Index, MemberResponse, MemberRole, Progress, QuorumConfig, Request};
 use std::collections::BTreeMap;
 
 /// The global record of what happened, which no simulated component can see.
 #[derive(Default)]
-pub(crate) struct Record {
+pub(crate) struct Oracle {
     /// For each driver that adopted a log, that log and the length that the driver reported as committed.
     logs: BTreeMap<Epoch, (Vec<Epoch>, usize)>,
     pub(crate) committed: Vec<Epoch>,
@@ -17,14 +17,14 @@ pub(crate) struct Record {
     pub(crate) promises: [Epoch; SITES],
 }
 
-pub(crate) fn ensure(holds: bool, wrong: impl FnOnce() -> String) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(wrong()) }
+pub(crate) fn ensure(holds: bool, message: impl FnOnce() -> String) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(message()) }
 }
 
-impl Record {
+impl Oracle {
     pub(crate) fn adopted(&mut self, epoch: Epoch, log: Vec<Epoch>) -> Result<(), String> {
-        for (earlier, (theirs, committed)) in self.logs.range(..epoch) {
-            ensure(log.starts_with(&theirs[..*committed]), || lost(*earlier, epoch))?;
+        for (earlier, (other, committed)) in self.logs.range(..epoch) {
+            ensure(log.starts_with(&other[..*committed]), || lost(*earlier, epoch))?;
         }
         self.logs.insert(epoch, (log, 0));
         Ok(())
@@ -43,8 +43,8 @@ impl Record {
         };
         *committed = through;
         let batches = self.logs[&epoch].0.get(..through).ok_or("more is committed than was proposed")?;
-        for (later, (theirs, _)) in self.logs.range(epoch + 1..) {
-            ensure(theirs.starts_with(batches), || lost(epoch, *later))?;
+        for (later, (other, _)) in self.logs.range(epoch + 1..) {
+            ensure(other.starts_with(batches), || lost(epoch, *later))?;
         }
         ensure(batches.iter().zip(&self.committed).all(|(a, b)| a == b), || "a committed batch has changed".into())?;
         self.committed.extend(batches.iter().skip(self.committed.len()));
@@ -58,11 +58,12 @@ impl Record {
         ensure(self.committed.starts_with(applied), || format!("member {id} has applied what is not committed"))?;
         ensure(trimmed <= checkpoint, || format!("member {id} trims what it has not applied"))?;
         let Some(epoch) = log.last() else { return Ok(()) };
-        let matches = self.logs.get(epoch).is_some_and(|(theirs, _)| theirs.starts_with(log));
+        let matches = self.logs.get(epoch).is_some_and(|(other, _)| other.starts_with(log));
         ensure(matches, || format!("logs do not match: member {id} has {log:?}"))?;
         // A learner's history may start after its donor's checkpoint.
-        let is_told = history.epoch_of(member.last()).map_or(member.standing != Standing::Voter, |told| told == *epoch);
-        ensure(is_told, || format!("logs do not match their history: member {id} has {log:?} and {history:?}"))
+        let matches_history =
+            history.epoch_of(member.last()).map_or(member.role != MemberRole::Voter, |recorded| recorded == *epoch);
+        ensure(matches_history, || format!("logs do not match their history: member {id} has {log:?} and {history:?}"))
     }
 }
 
@@ -70,66 +71,67 @@ fn lost(committer: Epoch, adopter: Epoch) -> String {
     format!("a committed batch is lost: driver {adopter} has adopted a log without one of driver {committer}")
 }
 
-impl World {
-    pub(super) fn carry_out(&mut self, member: usize, order: &Order) -> Result<Answer, String> {
-        let answer = self.members[member].carry_out(order, self.faults.broken);
+impl GroupSimulation {
+    pub(super) fn execute_request(&mut self, member: usize, order: &SentRequest) -> Result<MemberResponse, String> {
+        let response = self.members[member].execute(order, self.faults.bug);
         let promise = &mut self.record.promises[member];
-        match answer {
-            Answer::Sealed(_) => *promise = order.epoch.max(*promise),
-            Answer::Failed | Answer::Fenced => return Ok(answer),
-            Answer::Appended(_) | Answer::Done => {}
+        match response {
+            MemberResponse::Sealed(_) => *promise = order.epoch.max(*promise),
+            MemberResponse::Failed | MemberResponse::Fenced => return Ok(response),
+            MemberResponse::Appended(_) | MemberResponse::Done => {}
         }
         ensure(*promise == order.epoch, || format!("member {member} breaks its promise of {promise}: {order:?}"))?;
         self.record.check(member, &self.members[member])?;
-        Ok(answer)
+        Ok(response)
     }
 
     /// Returns true if the member is a voter and no rebuild of it is pending.
     pub(super) fn stays_voter(&self, member: usize) -> bool {
-        let theirs = &self.members[member];
-        let mut heeded = self.runtimes.iter().filter(|runtime| runtime.driver.epoch() >= theirs.promised);
-        theirs.standing == Standing::Voter
-            && !theirs.late.iter().any(|order| matches!(order.request, Request::Rebuild(_)))
-            && !heeded.any(|runtime| runtime.is(member, Progress::is_rebuilding))
+        let other = &self.members[member];
+        let mut unfenced = self.runtimes.iter().filter(|runtime| runtime.driver.epoch() >= other.promised);
+        other.role == MemberRole::Voter
+            && !other.delayed.iter().any(|order| matches!(order.request, Request::Rebuild(_)))
+            && !unfenced.any(|runtime| runtime.progress_matches(member, Progress::is_rebuilding))
     }
 
     /// Returns true if the members that satisfy `counts` form a seal quorum.
-    pub(super) fn can_seal(rule: &Rule, counts: impl Fn(usize) -> bool) -> bool {
+    pub(super) fn can_seal(rule: &QuorumConfig, counts: impl Fn(usize) -> bool) -> bool {
         rule.members.iter().filter(|member| counts(member.0 as usize)).count() >= rule.seal_quorum()
     }
 
     /// Checks that another driver could still start after a driver decided to rebuild a voter. The check is waived if
     /// the driver had no alternative or had outdated information.
-    pub(super) fn check_given_up(&mut self, at: usize, is_unaware: bool) -> Result<(), String> {
-        self.counts.given_up += 1;
+    pub(super) fn check_voter_rebuild(&mut self, at: usize, is_unaware: bool) -> Result<(), String> {
+        self.counts.voters_rebuilt += 1;
         let runtime = &self.runtimes[at];
-        let can_seal = |rule| World::can_seal(rule, |member| self.stays_voter(member));
+        let can_seal = |rule| GroupSimulation::can_seal(rule, |member| self.stays_voter(member));
         if can_seal(&self.stored) && can_seal(&runtime.wanted) {
             return Ok(());
         }
-        let is_mistaken = |member| runtime.is(member, |p| p.standing == Standing::Voter) && !self.stays_voter(member);
+        let is_mistaken =
+            |member| runtime.progress_matches(member, |p| p.role == MemberRole::Voter) && !self.stays_voter(member);
         let is_excused = is_unaware
             || !runtime.driver.has_quorum()
             || runtime.driver.epoch() < self.epoch
             || (0..SITES).any(is_mistaken);
         ensure(is_excused || can_seal(&self.stored), || "a voter that the next driver needs is being rebuilt".into())?;
-        self.was_exposed |= is_excused;
+        self.lost_seal_quorum |= is_excused;
         Ok(())
     }
 
     /// Returns a description of why the group has not converged yet, or `None` if it has.
-    pub(super) fn unsettled(&self, committed_before: usize) -> Option<String> {
+    pub(super) fn convergence_failure(&self, committed_before: usize) -> Option<String> {
         let driver = &self.runtimes.last()?.driver;
         let committed = &self.record.committed;
         if committed.len() <= committed_before || driver.committed() < driver.last() {
             return Some("the group does not commit".into());
         }
-        if self.stored != self.wanted || *driver.rule() != self.wanted {
+        if self.stored != self.wanted || *driver.config() != self.wanted {
             return Some("the configuration change did not complete".into());
         }
         (0..SITES).filter(|id| self.stored.members.contains(&site(*id))).find_map(|id| {
             let member = &self.members[id];
-            if member.standing != Standing::Voter || member.differs || member.log != *committed {
+            if member.role != MemberRole::Voter || member.diverged || member.log != *committed {
                 return Some(format!("member {id} is not a healthy voter with the complete log"));
             }
             (member.trimmed < member.last()).then(|| format!("member {id} does not trim"))

@@ -11,9 +11,9 @@ mod member;
 mod runtime;
 
 use atoll_model::SiteId;
-use atoll_protocol::group::{Answer, Epoch, Request, Rule, Standing};
+use atoll_protocol::group::{Epoch, MemberResponse, MemberRole, QuorumConfig, Request};
 use atoll_sim::Rng;
-use checks::Record;
+use checks::Oracle;
 use member::Member;
 use runtime::{Hop, Runtime};
 
@@ -37,12 +37,12 @@ pub(crate) struct Faults {
     pub(crate) epochs: usize,
     /// Probability that a new driver wants a different configuration.
     pub(crate) changes: usize,
-    pub(crate) broken: Broken,
+    pub(crate) bug: InjectedBug,
 }
 
 /// A deliberately injected protocol violation, used to verify that the checks detect it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Broken {
+pub(crate) enum InjectedBug {
     #[default]
     Nothing,
     /// Batches on t + 1 voters count as committed even without a batch of the driver's epoch.
@@ -68,21 +68,21 @@ pub(crate) struct Counts {
     pub(crate) fenced: u64,
     pub(crate) trimmed: u64,
     pub(crate) wiped: u64,
-    pub(crate) differed: u64,
+    pub(crate) diverged: u64,
     /// Voters that were scheduled for a rebuild.
-    pub(crate) given_up: u64,
+    pub(crate) voters_rebuilt: u64,
     pub(crate) admitted: u64,
-    pub(crate) rules: u64,
+    pub(crate) config_changes: u64,
     /// Runs in which a driver stopped after it had to leave too few voters for the next one.
-    pub(crate) closed: u64,
+    pub(crate) quorum_lost: u64,
 }
 
 impl Counts {
-    fn note(&mut self, request: &Request, answer: &Answer) {
-        match (request, answer) {
-            (_, Answer::Fenced) => self.fenced += 1,
-            (Request::Trim(_), Answer::Done) => self.trimmed += 1,
-            (Request::Admit, Answer::Done) => self.admitted += 1,
+    fn record(&mut self, request: &Request, response: &MemberResponse) {
+        match (request, response) {
+            (_, MemberResponse::Fenced) => self.fenced += 1,
+            (Request::Trim(_), MemberResponse::Done) => self.trimmed += 1,
+            (Request::Admit, MemberResponse::Done) => self.admitted += 1,
             _ => {}
         }
     }
@@ -95,15 +95,15 @@ impl std::ops::AddAssign for Counts {
         self.fenced += other.fenced;
         self.trimmed += other.trimmed;
         self.wiped += other.wiped;
-        self.differed += other.differed;
-        self.given_up += other.given_up;
+        self.diverged += other.diverged;
+        self.voters_rebuilt += other.voters_rebuilt;
         self.admitted += other.admitted;
-        self.rules += other.rules;
-        self.closed += other.closed;
+        self.config_changes += other.config_changes;
+        self.quorum_lost += other.quorum_lost;
     }
 }
 
-pub(crate) struct World {
+pub(crate) struct GroupSimulation {
     rng: Rng,
     faults: Faults,
     is_traced: bool,
@@ -112,20 +112,20 @@ pub(crate) struct World {
     runtimes: Vec<Runtime>,
     /// The latest epoch.
     epoch: Epoch,
-    stored: Rule,
-    wanted: Rule,
-    record: Record,
+    stored: QuorumConfig,
+    wanted: QuorumConfig,
+    record: Oracle,
     /// True if a driver had to leave fewer voters than a seal quorum.
-    was_exposed: bool,
+    lost_seal_quorum: bool,
     counts: Counts,
 }
 
-impl World {
-    pub(crate) fn new(seed: u64, faults: Faults, is_traced: bool) -> World {
+impl GroupSimulation {
+    pub(crate) fn new(seed: u64, faults: Faults, is_traced: bool) -> GroupSimulation {
         let mut rng = Rng::new(seed);
         let size = 3 + rng.below(5);
-        let rule = Rule { members: (0..size).map(site).collect(), failures: 1 + rng.below(size / 2) };
-        let mut world = World {
+        let rule = QuorumConfig { members: (0..size).map(site).collect(), failures: 1 + rng.below(size / 2) };
+        let mut simulation = GroupSimulation {
             rng,
             faults,
             is_traced,
@@ -134,26 +134,26 @@ impl World {
             epoch: 0,
             stored: rule.clone(),
             wanted: rule,
-            record: Record::default(),
-            was_exposed: false,
+            record: Oracle::default(),
+            lost_seal_quorum: false,
             counts: Counts { runs: 1, ..Counts::default() },
         };
-        world.begin();
-        world
+        simulation.start_driver();
+        simulation
     }
 
     /// Runs the simulation with fault injection.
-    pub(crate) fn suffer(&mut self) -> Result<(), String> {
+    pub(crate) fn run_with_faults(&mut self) -> Result<(), String> {
         for _ in 0..self.rng.between(500, 3000) {
-            self.disturb()?;
+            self.inject_faults()?;
             self.work(true)?;
         }
         Ok(())
     }
 
     /// Runs the simulation without faults until the group has converged.
-    pub(crate) fn settle(mut self) -> Result<Counts, String> {
-        self.say(|| "fault injection stopped".into());
+    pub(crate) fn converge(mut self) -> Result<Counts, String> {
+        self.trace(|| "fault injection stopped".into());
         self.faults = Faults::default();
         for member in &mut self.members {
             member.is_down = false;
@@ -163,7 +163,7 @@ impl World {
             runtime.links.iter_mut().for_each(|link| link.is_cut = false);
         }
         let before = self.record.committed.len();
-        let mut wrong = String::new();
+        let mut problem = String::new();
         for _ in 0..300 {
             // The group must also converge without client traffic.
             let latest = self.runtimes.len() - 1;
@@ -172,20 +172,21 @@ impl World {
                 self.propose(latest)?;
             }
             (0..100).try_for_each(|_| self.work(false))?;
-            match self.unsettled(before) {
-                Some(what) => wrong = what,
+            match self.convergence_failure(before) {
+                Some(description) => problem = description,
                 None => return Ok(Counts { committed: self.record.committed.len() as u64, ..self.counts }),
             }
         }
-        let has_voters = World::can_seal(&self.stored, |member| self.members[member].standing == Standing::Voter);
-        if self.was_exposed && !has_voters {
-            return Ok(Counts { closed: 1, ..self.counts });
+        let has_voters =
+            GroupSimulation::can_seal(&self.stored, |member| self.members[member].role == MemberRole::Voter);
+        if self.lost_seal_quorum && !has_voters {
+            return Ok(Counts { quorum_lost: 1, ..self.counts });
         }
-        self.say(|| format!("{:#?}\n{:?}", self.runtimes.last().map(|runtime| &runtime.driver), self.members));
-        Err(wrong)
+        self.trace(|| format!("{:#?}\n{:?}", self.runtimes.last().map(|runtime| &runtime.driver), self.members));
+        Err(problem)
     }
 
-    fn say(&self, text: impl FnOnce() -> String) {
+    fn trace(&self, text: impl FnOnce() -> String) {
         if self.is_traced {
             println!("{}", text());
         }
@@ -193,35 +194,35 @@ impl World {
 
     /// Executes one step of one driver.
     fn work(&mut self, has_clients: bool) -> Result<(), String> {
-        if self.runtimes.last().is_some_and(|runtime| runtime.driver.is_over()) {
-            self.begin();
+        if self.runtimes.last().is_some_and(|runtime| runtime.driver.is_terminated()) {
+            self.start_driver();
         }
         let latest = self.runtimes.len() - 1;
         let at = if self.rng.chance(600) { latest } else { self.rng.below(latest + 1) };
-        let at = if self.runtimes[at].is_asleep || self.runtimes[at].driver.is_over() { latest } else { at };
+        let at = if self.runtimes[at].is_asleep || self.runtimes[at].driver.is_terminated() { latest } else { at };
         let member = loop {
             let member = self.rng.below(SITES);
-            if self.runtimes[at].is(member, |_| true) {
+            if self.runtimes[at].progress_matches(member, |_| true) {
                 break member;
             }
         };
         match self.rng.below(100) {
             0..4 if has_clients => self.propose(at),
-            4..8 => self.change_rule(at),
+            4..8 => self.advance_config_change(at),
             8..25 => self.apply(at, member),
-            _ => self.converse(at, member),
+            _ => self.advance_exchange(at, member),
         }
     }
 
     /// Starts a new driver. Earlier drivers may keep running.
-    fn begin(&mut self) {
+    fn start_driver(&mut self) {
         if self.rng.chance(self.faults.changes) {
-            self.wanted = self.another_rule();
+            self.wanted = self.random_config();
         }
         self.epoch += 1;
-        self.say(|| format!("driver {} starts with {:?} and wants {:?}", self.epoch, self.stored, self.wanted));
-        let more = usize::from(self.faults.broken == Broken::SealTooSmall);
-        let given = |rule: &Rule| Rule { failures: rule.failures + more, ..rule.clone() };
+        self.trace(|| format!("driver {} starts with {:?} and wants {:?}", self.epoch, self.stored, self.wanted));
+        let more = usize::from(self.faults.bug == InjectedBug::SealTooSmall);
+        let given = |rule: &QuorumConfig| QuorumConfig { failures: rule.failures + more, ..rule.clone() };
         let mut runtime = Runtime::new(self.epoch, given(&self.stored), given(&self.wanted));
         runtime.links.iter_mut().for_each(|link| link.is_cut = self.rng.chance(20 * self.faults.cuts));
         if let Some(earlier) = self.runtimes.last_mut() {
@@ -230,20 +231,20 @@ impl World {
         self.runtimes.push(runtime);
         if self.runtimes.len() > 3 {
             let at = self.rng.below(3);
-            self.end(at);
+            self.crash_driver(at);
         }
     }
 
     /// Crashes a driver. Its requests in flight may still arrive.
-    fn end(&mut self, at: usize) {
+    fn crash_driver(&mut self, at: usize) {
         for (link, member) in self.runtimes.remove(at).links.into_iter().zip(&mut self.members) {
-            if let Hop::Out(order) = link.hop {
-                member.late.push(order);
+            if let Hop::Out(delayed_request) = link.hop {
+                member.delayed.push(delayed_request);
             }
         }
     }
 
-    fn another_rule(&mut self) -> Rule {
+    fn random_config(&mut self) -> QuorumConfig {
         let mut members = self.stored.members.clone();
         for _ in 0..self.rng.below(5) {
             let member = site(self.rng.below(SITES));
@@ -253,10 +254,10 @@ impl World {
                 members.insert(member);
             }
         }
-        Rule { failures: 1 + self.rng.below(members.len() / 2), members }
+        QuorumConfig { failures: 1 + self.rng.below(members.len() / 2), members }
     }
 
-    fn disturb(&mut self) -> Result<(), String> {
+    fn inject_faults(&mut self) -> Result<(), String> {
         let (at, member) = (self.rng.below(self.runtimes.len()), self.rng.below(SITES));
         let Faults { cuts, crashes, wipes, damages, expiries, epochs, .. } = self.faults;
         let runtime = &mut self.runtimes[at];
@@ -268,40 +269,40 @@ impl World {
         }
         self.members[member].is_down &= !self.rng.chance(30);
         if self.rng.chance(crashes) {
-            self.say(|| format!("member {member} crashes"));
+            self.trace(|| format!("member {member} crashes"));
             self.members[member].crash();
         }
         if self.rng.chance(wipes) && self.can_lose(member) {
             self.wipe(member);
         }
-        if self.rng.chance(damages) && self.can_lose(member) && !self.members.iter().any(|member| member.differs) {
-            self.say(|| format!("member {member} diverges"));
-            self.members[member].differs = true;
+        if self.rng.chance(damages) && self.can_lose(member) && !self.members.iter().any(|member| member.diverged) {
+            self.trace(|| format!("member {member} diverges"));
+            self.members[member].diverged = true;
         }
         if self.rng.chance(epochs) {
-            self.begin();
+            self.start_driver();
         }
-        let theirs = &mut self.members[member];
-        if !theirs.late.is_empty() && !theirs.is_down && self.rng.chance(300) {
-            let order = theirs.late.swap_remove(self.rng.below(theirs.late.len()));
-            self.say(|| format!("member {member} executes delayed {order:?}"));
-            self.carry_out(member, &order)?;
+        let target = &mut self.members[member];
+        if !target.delayed.is_empty() && !target.is_down && self.rng.chance(300) {
+            let delayed_request = target.delayed.swap_remove(self.rng.below(target.delayed.len()));
+            self.trace(|| format!("member {member} executes delayed {delayed_request:?}"));
+            self.execute_request(member, &delayed_request)?;
         }
         Ok(())
     }
 
     /// Returns true if both configurations tolerate the loss of this member.
     fn can_lose(&self, member: usize) -> bool {
-        let is_left = |other: usize| other != member && self.stays_voter(other) && !self.members[other].differs;
-        World::can_seal(&self.stored, is_left) && World::can_seal(&self.wanted, is_left)
+        let is_left = |other: usize| other != member && self.stays_voter(other) && !self.members[other].diverged;
+        GroupSimulation::can_seal(&self.stored, is_left) && GroupSimulation::can_seal(&self.wanted, is_left)
     }
 
     fn wipe(&mut self, member: usize) {
-        self.say(|| format!("member {member} loses its data"));
+        self.trace(|| format!("member {member} loses its data"));
         self.counts.wiped += 1;
         let promised = std::mem::take(&mut self.record.promises[member]);
         while self.runtimes[0].driver.epoch() < promised {
-            self.end(0);
+            self.crash_driver(0);
         }
         self.members[member] = Member::default();
     }

@@ -1,15 +1,15 @@
 //! A simulated runtime for a [`Driver`]. It sends the driver's requests and delivers the responses, one hop per step.
 //!
 //! Invariant: the runtime does exactly what the documentation of [`Driver`] requires, unless a bug is injected
-//! ([`Broken`]). It therefore has only its own uncommitted batches in memory.
+//! ([`InjectedBug`]). It therefore has only its own uncommitted batches in memory.
 
-use super::member::Order;
-use super::{Broken, SITES, World, site};
-use atoll_protocol::group::{Answer, Driver, Epoch, Index, Progress, Request, Rule, Standing};
+use super::member::SentRequest;
+use super::{GroupSimulation, InjectedBug, SITES, site};
+use atoll_protocol::group::{Driver, Epoch, Index, MemberResponse, MemberRole, Progress, QuorumConfig, Request};
 
 pub(crate) struct Runtime {
     pub(crate) driver: Driver,
-    pub(crate) wanted: Rule,
+    pub(crate) wanted: QuorumConfig,
     pub(crate) links: [Link; SITES],
     pub(crate) is_asleep: bool,
     /// The index of the driver's first batch, once the runtime has read the adopted log and proposed that batch.
@@ -28,36 +28,36 @@ pub(crate) struct Link {
     /// A checkpoint that has not been reported to the driver yet.
     checkpoint: Option<Index>,
     /// True if the member's divergence was reported to the driver.
-    has_told: bool,
+    divergence_reported: bool,
 }
 
 #[derive(Default)]
 pub(crate) enum Hop {
     #[default]
     Idle,
-    Out(Order),
-    Back(Request, Answer),
+    Out(SentRequest),
+    Back(Request, MemberResponse),
 }
 
 impl Runtime {
-    pub(crate) fn new(epoch: Epoch, stored: Rule, wanted: Rule) -> Runtime {
+    pub(crate) fn new(epoch: Epoch, stored: QuorumConfig, wanted: QuorumConfig) -> Runtime {
         let driver = Driver::new(epoch, stored, wanted.clone());
         Runtime { driver, wanted, links: Default::default(), is_asleep: false, opening: None, has_stored: false }
     }
 
-    pub(crate) fn is(&self, member: usize, what: impl Fn(&Progress) -> bool) -> bool {
-        self.driver.progress(site(member)).is_some_and(what)
+    pub(crate) fn progress_matches(&self, member: usize, predicate: impl Fn(&Progress) -> bool) -> bool {
+        self.driver.progress(site(member)).is_some_and(predicate)
     }
 
     /// Returns the commit index that the runtime reports to clients.
-    pub(crate) fn committed(&self, broken: Broken) -> Index {
-        let rule = self.driver.rule();
+    pub(crate) fn committed(&self, bug: InjectedBug) -> Index {
+        let rule = self.driver.config();
         let matched = |member| self.driver.progress(member).filter(|p| p.votes()).map_or(0, |p| p.matched);
-        match broken {
-            Broken::OlderEpochsCounted => rule.reached(matched),
+        match bug {
+            InjectedBug::OlderEpochsCounted => rule.quorum_index(matched),
             // The driver was configured with t + 1 instead of t.
-            Broken::SealTooSmall => {
-                let reached = Rule { failures: rule.failures - 1, ..rule.clone() }.reached(matched);
+            InjectedBug::SealTooSmall => {
+                let reached = QuorumConfig { failures: rule.failures - 1, ..rule.clone() }.quorum_index(matched);
                 self.opening.filter(|opening| reached >= *opening).map_or(0, |_| reached)
             }
             _ => self.driver.committed(),
@@ -65,14 +65,14 @@ impl Runtime {
     }
 }
 
-impl World {
+impl GroupSimulation {
     /// Advances the exchange between a driver and a member by one hop.
-    pub(super) fn converse(&mut self, at: usize, member: usize) -> Result<(), String> {
+    pub(super) fn advance_exchange(&mut self, at: usize, member: usize) -> Result<(), String> {
         let hop = match std::mem::take(&mut self.runtimes[at].links[member].hop) {
             Hop::Idle => self.send(at, member),
-            Hop::Out(order) => self.deliver(at, member, order)?,
-            Hop::Back(request, answer) => {
-                self.answer(at, member, &request, answer)?;
+            Hop::Out(sent) => self.deliver(at, member, sent)?,
+            Hop::Back(request, response) => {
+                self.deliver_response(at, member, &request, response)?;
                 Hop::Idle
             }
         };
@@ -82,7 +82,7 @@ impl World {
 
     fn send(&mut self, at: usize, member: usize) -> Hop {
         let driver = &self.runtimes[at].driver;
-        let Some(mut request) = driver.next(site(member)) else { return Hop::Idle };
+        let Some(mut request) = driver.next_request(site(member)) else { return Hop::Idle };
         let epoch = driver.epoch();
         let batches = match &mut request {
             Request::Append { first, last } => {
@@ -91,22 +91,22 @@ impl World {
                 Some(batches).filter(|batches| !batches.is_empty())
             }
             Request::Rebuild(_) => self.rows(at),
-            Request::Align { keep, .. } if self.faults.broken == Broken::AlignedByIndex => {
+            Request::Align { keep, .. } if self.faults.bug == InjectedBug::AlignedByIndex => {
                 *keep = self.members[member].last().min(driver.last());
                 Some(vec![])
             }
             _ => Some(vec![]),
         };
         match batches {
-            Some(batches) => Hop::Out(Order { epoch, request, batches }),
-            None => Hop::Back(request, Answer::Failed),
+            Some(batches) => Hop::Out(SentRequest { epoch, request, batches }),
+            None => Hop::Back(request, MemberResponse::Failed),
         }
     }
 
     /// Returns true if the driver can read from the member.
     fn can_read(&self, at: usize, member: usize) -> bool {
-        let (runtime, theirs) = (&self.runtimes[at], &self.members[member]);
-        !runtime.links[member].is_cut && !theirs.is_down && theirs.promised == runtime.driver.epoch()
+        let (runtime, target) = (&self.runtimes[at], &self.members[member]);
+        !runtime.links[member].is_cut && !target.is_down && target.promised == runtime.driver.epoch()
     }
 
     fn batch(&self, at: usize, index: Index) -> Option<Epoch> {
@@ -115,72 +115,82 @@ impl World {
             return Some(driver.epoch());
         }
         let source = (0..SITES).find(|member| Some(site(*member)) == driver.source(index))?;
-        let theirs =
-            Some(&self.members[source]).filter(|theirs| theirs.trimmed < index && self.can_read(at, source))?;
-        let epoch = *theirs.log.get(index as usize - 1)?;
+        let target =
+            Some(&self.members[source]).filter(|target| target.trimmed < index && self.can_read(at, source))?;
+        let epoch = *target.log.get(index as usize - 1)?;
         driver.history()?.epoch_of(index).filter(|expected| *expected == epoch)
     }
 
     /// Returns the rows of the best donor, if there is one.
     fn rows(&self, at: usize) -> Option<Vec<Epoch>> {
-        let follows = |member: &usize| self.runtimes[at].is(*member, Progress::follows) && self.can_read(at, *member);
+        let follows = |member: &usize| {
+            self.runtimes[at].progress_matches(*member, Progress::follows) && self.can_read(at, *member)
+        };
         let donors = (0..SITES).filter(follows).map(|member| &self.members[member]);
-        let donor = donors.filter(|d| !d.differs && d.standing != Standing::Blank).max_by_key(|d| d.checkpoint)?;
+        let donor = donors.filter(|d| !d.diverged && d.role != MemberRole::Blank).max_by_key(|d| d.checkpoint)?;
         Some(donor.log[..donor.checkpoint as usize].to_vec())
     }
 
-    fn deliver(&mut self, at: usize, member: usize, order: Order) -> Result<Hop, String> {
-        let request = order.request.clone();
+    fn deliver(&mut self, at: usize, member: usize, sent: SentRequest) -> Result<Hop, String> {
+        let request = sent.request.clone();
         if self.members[member].is_down || self.runtimes[at].links[member].is_cut {
-            return Ok(Hop::Back(request, Answer::Failed));
+            return Ok(Hop::Back(request, MemberResponse::Failed));
         }
         if self.rng.chance(self.faults.loss) {
-            self.members[member].late.push(order);
-            return Ok(Hop::Back(request, Answer::Failed));
+            self.members[member].delayed.push(sent);
+            return Ok(Hop::Back(request, MemberResponse::Failed));
         }
-        let is_rebuild = matches!(request, Request::Rebuild(_)) && self.members[member].promised == order.epoch;
+        let is_rebuild = matches!(request, Request::Rebuild(_)) && self.members[member].promised == sent.epoch;
         if is_rebuild && self.rng.chance(3 * self.faults.loss) {
             self.members[member].clear();
-            return Ok(Hop::Back(request, Answer::Failed));
+            return Ok(Hop::Back(request, MemberResponse::Failed));
         }
-        let answer = self.carry_out(member, &order)?;
-        if matches!(answer, Answer::Sealed(_)) {
+        let response = self.execute_request(member, &sent)?;
+        if matches!(response, MemberResponse::Sealed(_)) {
             self.runtimes[at].links[member].sealed.clone_from(&self.members[member].log);
         }
-        Ok(Hop::Back(request, if self.rng.chance(self.faults.loss) { Answer::Failed } else { answer }))
+        Ok(Hop::Back(request, if self.rng.chance(self.faults.loss) { MemberResponse::Failed } else { response }))
     }
 
-    fn answer(&mut self, at: usize, member: usize, request: &Request, answer: Answer) -> Result<(), String> {
+    fn deliver_response(
+        &mut self,
+        at: usize,
+        member: usize,
+        request: &Request,
+        response: MemberResponse,
+    ) -> Result<(), String> {
         let epoch = self.runtimes[at].driver.epoch();
-        self.say(|| format!("driver {epoch}, member {member}: {request:?}: {answer:?}"));
-        self.counts.note(request, &answer);
+        self.trace(|| format!("driver {epoch}, member {member}: {request:?}: {response:?}"));
+        self.counts.record(request, &response);
         if *request == Request::Seal {
             self.report(at, member);
         }
-        if matches!((request, &answer), (Request::Rebuild(_), Answer::Done)) {
-            self.runtimes[at].links[member].has_told = false;
+        if matches!((request, &response), (Request::Rebuild(_), MemberResponse::Done)) {
+            self.runtimes[at].links[member].divergence_reported = false;
         }
-        self.tell(at, |driver| driver.answered(site(member), request, answer))
+        self.update_driver(at, |driver| driver.handle_response(site(member), request, response))
     }
 
     /// Passes an input to a driver and checks the resulting state.
-    fn tell(&mut self, at: usize, input: impl FnOnce(&mut Driver)) -> Result<(), String> {
+    fn update_driver(&mut self, at: usize, input: impl FnOnce(&mut Driver)) -> Result<(), String> {
         let runtime = &mut self.runtimes[at];
         let had_adopted = runtime.driver.adopted_from().is_some();
-        let was_rebuilding: [bool; SITES] = std::array::from_fn(|member| runtime.is(member, Progress::is_rebuilding));
+        let was_rebuilding: [bool; SITES] =
+            std::array::from_fn(|member| runtime.progress_matches(member, Progress::is_rebuilding));
         let was_voter: [bool; SITES] =
-            std::array::from_fn(|member| runtime.is(member, |p| p.standing == Standing::Voter));
+            std::array::from_fn(|member| runtime.progress_matches(member, |p| p.role == MemberRole::Voter));
         input(&mut runtime.driver);
         let epoch = runtime.driver.epoch();
         if !had_adopted && let Some(from) = runtime.driver.adopted_from() {
             self.record.adopted(epoch, runtime.links[from.0 as usize].sealed.clone())?;
         }
-        self.record.committed(epoch, runtime.committed(self.faults.broken))?;
-        let is_given_up = |member: usize| !was_rebuilding[member] && runtime.is(member, Progress::is_rebuilding);
-        let voter = (0..SITES).find(|member| self.members[*member].standing == Standing::Voter && is_given_up(*member));
+        self.record.committed(epoch, runtime.committed(self.faults.bug))?;
+        let is_given_up =
+            |member: usize| !was_rebuilding[member] && runtime.progress_matches(member, Progress::is_rebuilding);
+        let voter = (0..SITES).find(|member| self.members[*member].role == MemberRole::Voter && is_given_up(*member));
         // The response to an `Admit` may still be in flight.
         let is_admitting = |member: usize| !was_voter[member] && !matches!(runtime.links[member].hop, Hop::Idle);
-        voter.map(is_admitting).map_or(Ok(()), |is_unaware| self.check_given_up(at, is_unaware))
+        voter.map(is_admitting).map_or(Ok(()), |is_unaware| self.check_voter_rebuild(at, is_unaware))
     }
 
     pub(super) fn propose(&mut self, at: usize) -> Result<(), String> {
@@ -201,9 +211,10 @@ impl World {
     /// Reports an idle member to the driver if it is unreachable.
     fn probe(&mut self, at: usize, member: usize) -> Result<(), String> {
         let runtime = &self.runtimes[at];
-        let is_idle = matches!(runtime.links[member].hop, Hop::Idle) && runtime.driver.next(site(member)).is_none();
+        let is_idle =
+            matches!(runtime.links[member].hop, Hop::Idle) && runtime.driver.next_request(site(member)).is_none();
         if is_idle && !self.can_read(at, member) {
-            self.answer(at, member, &Request::Seal, Answer::Failed)
+            self.deliver_response(at, member, &Request::Seal, MemberResponse::Failed)
         } else {
             Ok(())
         }
@@ -214,17 +225,17 @@ impl World {
         self.report(at, member);
         let runtime = &self.runtimes[at];
         let Some(progress) = runtime.driver.progress(site(member)).filter(|p| p.follows()) else { return Ok(()) };
-        let through = runtime.committed(self.faults.broken).min(progress.matched);
+        let through = runtime.committed(self.faults.bug).min(progress.matched);
         if !self.can_read(at, member) {
             return self.probe(at, member);
         }
-        let theirs = &mut self.members[member];
-        if theirs.differs {
-            return self.tell_differs(at, member);
+        let target = &mut self.members[member];
+        if target.diverged {
+            return self.report_divergence(at, member);
         }
-        if theirs.checkpoint < through.min(theirs.last()) {
-            theirs.checkpoint = self.rng.between(theirs.checkpoint + 1, through.min(theirs.last()));
-            self.runtimes[at].links[member].checkpoint = Some(theirs.checkpoint);
+        if target.checkpoint < through.min(target.last()) {
+            target.checkpoint = self.rng.between(target.checkpoint + 1, through.min(target.last()));
+            self.runtimes[at].links[member].checkpoint = Some(target.checkpoint);
         }
         self.record.check(member, &self.members[member])
     }
@@ -232,39 +243,39 @@ impl World {
     fn report(&mut self, at: usize, member: usize) {
         let runtime = &mut self.runtimes[at];
         if let Some(checkpoint) = runtime.links[member].checkpoint.take() {
-            runtime.driver.checkpointed(site(member), checkpoint);
+            runtime.driver.record_checkpoint(site(member), checkpoint);
         }
     }
 
-    fn tell_differs(&mut self, at: usize, member: usize) -> Result<(), String> {
+    fn report_divergence(&mut self, at: usize, member: usize) -> Result<(), String> {
         let runtime = &mut self.runtimes[at];
-        let is_calm = (0..SITES).all(|other| !runtime.is(other, Progress::is_rebuilding))
-            && (0..SITES).any(|other| other != member && runtime.is(other, Progress::votes));
-        if !is_calm || std::mem::replace(&mut runtime.links[member].has_told, true) {
+        let is_calm = (0..SITES).all(|other| !runtime.progress_matches(other, Progress::is_rebuilding))
+            && (0..SITES).any(|other| other != member && runtime.progress_matches(other, Progress::votes));
+        if !is_calm || std::mem::replace(&mut runtime.links[member].divergence_reported, true) {
             return Ok(());
         }
-        self.counts.differed += 1;
-        self.tell(at, |driver| driver.differs(site(member)))
+        self.counts.diverged += 1;
+        self.update_driver(at, |driver| driver.mark_diverged(site(member)))
     }
 
     /// Advances a configuration change by one step.
-    pub(super) fn change_rule(&mut self, at: usize) -> Result<(), String> {
+    pub(super) fn advance_config_change(&mut self, at: usize) -> Result<(), String> {
         let runtime = &mut self.runtimes[at];
         if std::mem::take(&mut runtime.has_stored) {
-            return self.tell(at, Driver::rule_stored);
+            return self.update_driver(at, Driver::mark_config_stored);
         }
         if runtime.driver.wants_batch() {
             return self.propose(at);
         }
-        let rule = match self.faults.broken {
-            Broken::NoJointPhase => Some(&runtime.wanted).filter(|_| runtime.driver.committed() > 0),
-            _ => runtime.driver.rule_to_store(),
+        let rule = match self.faults.bug {
+            InjectedBug::NoJointPhase => Some(&runtime.wanted).filter(|_| runtime.driver.committed() > 0),
+            _ => runtime.driver.config_to_store(),
         };
         if let Some(rule) = rule.filter(|_| runtime.driver.epoch() == self.epoch) {
             self.stored = rule.clone();
             runtime.has_stored = true;
-            self.counts.rules += 1;
-            self.say(|| "configuration stored".into());
+            self.counts.config_changes += 1;
+            self.trace(|| "configuration stored".into());
         }
         Ok(())
     }

@@ -7,7 +7,7 @@
 use super::{error, participant, pause, transaction};
 use atoll_model::ParticipantId;
 use atoll_protocol::Time;
-use atoll_protocol::commit::{Commit, Effect, Input, Options, Participant, Records, Work};
+use atoll_protocol::commit::{BranchAccess, Commit, DecisionStorage, Effect, Input, Options, Participant};
 
 #[derive(Default)]
 pub(super) struct Subject {
@@ -42,7 +42,7 @@ impl super::Subject for Subject {
 
 impl Subject {
     fn begin(&mut self, words: &str) -> Result<Vec<String>, String> {
-        let participants = words.split(' ').map(taking_part).collect::<Result<Vec<_>, _>>()?;
+        let participants = words.split(' ').map(parse_participant).collect::<Result<Vec<_>, _>>()?;
         match Commit::begin(self.now, transaction("1-3.7")?, &participants, Options::default()) {
             Ok((machine, effects)) => {
                 self.machine = Some(machine);
@@ -57,18 +57,18 @@ fn lines(effects: &[Effect]) -> Vec<String> {
     effects.iter().map(Effect::to_string).collect()
 }
 
-fn taking_part(word: &str) -> Result<Participant, String> {
-    let (id, what) = word.split_once(':').unwrap_or((word, "writes"));
-    let (work, prepares, records) = match what {
-        "writes" => (Work::Wrote, true, Records::Nowhere),
-        "reads" => (Work::Read, true, Records::Nowhere),
-        "validated" => (Work::ValidatedRead, true, Records::Nowhere),
-        "bare" => (Work::Wrote, false, Records::Nowhere),
-        "log" => (Work::Wrote, true, Records::Log),
-        "ledger" => (Work::Wrote, false, Records::Ledger),
+fn parse_participant(word: &str) -> Result<Participant, String> {
+    let (id, kind) = word.split_once(':').unwrap_or((word, "writes"));
+    let (access, can_prepare, decision_storage) = match kind {
+        "writes" => (BranchAccess::Wrote, true, DecisionStorage::Unsupported),
+        "reads" => (BranchAccess::Read, true, DecisionStorage::Unsupported),
+        "validated" => (BranchAccess::ValidatedRead, true, DecisionStorage::Unsupported),
+        "bare" => (BranchAccess::Wrote, false, DecisionStorage::Unsupported),
+        "log" => (BranchAccess::Wrote, true, DecisionStorage::Log),
+        "ledger" => (BranchAccess::Wrote, false, DecisionStorage::Ledger),
         _ => return Err(format!("{word}: unknown participant kind")),
     };
-    Ok(Participant { id: participant(Some(id))?, work, prepares, records })
+    Ok(Participant { id: participant(Some(id))?, access, can_prepare, decision_storage })
 }
 
 fn input(verb: &str, rest: &str) -> Result<Input, String> {
@@ -81,15 +81,15 @@ fn input(verb: &str, rest: &str) -> Result<Input, String> {
         ("aborted", _) => about(Input::Aborted),
         ("missing", _) => about(Input::Missing),
         ("refused", _) => {
-            let (id, why) = rest.split_once(' ').ok_or("missing error")?;
-            Ok(Input::Refused(participant(Some(id))?, error(why)?))
+            let (id, reason) = rest.split_once(' ').ok_or("missing error")?;
+            Ok(Input::Rejected(participant(Some(id))?, error(reason)?))
         }
         ("admitted", "") => Ok(Input::Admitted),
         ("logged", "") => Ok(Input::Logged),
         ("log", "lost") => Ok(Input::LogLost),
-        ("log", "has it") => Ok(Input::LogHas(true)),
-        ("log", "has it not") => Ok(Input::LogHas(false)),
-        ("log", _) => Ok(Input::LogRefused(error(rest.strip_prefix("refused ").ok_or("unknown log input")?)?)),
+        ("log", "has it") => Ok(Input::LogQueried(true)),
+        ("log", "has it not") => Ok(Input::LogQueried(false)),
+        ("log", _) => Ok(Input::LogRejected(error(rest.strip_prefix("refused ").ok_or("unknown log input")?)?)),
         ("cancel", "") => Ok(Input::Cancel),
         _ => Err("unknown input".into()),
     }

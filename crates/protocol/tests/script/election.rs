@@ -17,7 +17,7 @@ use atoll_model::NodeId;
 use atoll_protocol::Time;
 use atoll_protocol::election::Fence;
 use atoll_protocol::election::holder::{Effect, Holder, Input, Options, Proposal, Register};
-use atoll_protocol::election::nomination::{Candidate, Nomination, Position, Question};
+use atoll_protocol::election::nomination::{Candidate, Nomination, NominationRequest, Position};
 use atoll_protocol::membership::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) struct Subject {
     machine: Option<Holder>,
     fence: Fence,
     proposed: Option<Proposal>,
-    asked: u64,
+    last_request_id: u64,
 }
 
 impl super::Subject for Subject {
@@ -53,7 +53,7 @@ impl super::Subject for Subject {
             _ => {}
         }
         if let Some(time) = pause(line) {
-            return self.play(self.now + time);
+            return self.advance_to(self.now + time);
         }
         let input = match verb {
             "pause" => {
@@ -62,10 +62,10 @@ impl super::Subject for Subject {
             }
             "applied" => Input::Applied(register(rest)?),
             "taken" => Input::Applied(self.proposed.ok_or("nothing was proposed")?.value),
-            "stand" | "nominated" | "nobody" => self.answer(verb, rest)?,
+            "stand" | "nominated" | "nobody" => self.nomination_response(verb, rest)?,
             "handover" => Input::HandOver(incarnation(rest)?),
             "caught" => Input::CaughtUp(incarnation(rest)?),
-            "broken" => Input::BrokenOff(parse(rest.split(' ').next())?),
+            "broken" => Input::Interrupted(parse(rest.split(' ').next())?),
             _ => return Err("unknown input".into()),
         };
         self.step(input)
@@ -83,31 +83,33 @@ impl Subject {
             if let Effect::Propose(proposal) = effect {
                 self.proposed = Some(*proposal);
             }
-            if let Effect::Nominate { question, .. } = effect {
-                self.asked = *question;
+            if let Effect::Nominate { request_id, .. } = effect {
+                self.last_request_id = *request_id;
             }
         }
         Ok(effects.iter().map(Effect::to_string).collect())
     }
 
-    fn answer(&self, verb: &str, rest: &str) -> Result<Input, String> {
+    fn nomination_response(&self, verb: &str, rest: &str) -> Result<Input, String> {
         let mut words = rest.split(' ').filter(|word| !word.is_empty()).peekable();
-        let what = words.next_if(|word| *word != "to");
-        let question = match words.next() {
+        let argument = words.next_if(|word| *word != "to");
+        let request_id = match words.next() {
             Some(_) => parse(words.next())?,
-            None => self.asked,
+            None => self.last_request_id,
         };
         Ok(match verb {
             "stand" => {
-                let stands_after = Some(time(what.ok_or("missing delay")?)?);
-                Input::Nominated { question, nominee: Some(NodeId(1)), stands_after }
+                let candidacy_delay = Some(time(argument.ok_or("missing delay")?)?);
+                Input::Nominated { request_id, nominee: Some(NodeId(1)), candidacy_delay }
             }
-            "nominated" => Input::Nominated { question, nominee: Some(NodeId(parse(what)?)), stands_after: None },
-            _ => Input::Nominated { question, nominee: None, stands_after: None },
+            "nominated" => {
+                Input::Nominated { request_id, nominee: Some(NodeId(parse(argument)?)), candidacy_delay: None }
+            }
+            _ => Input::Nominated { request_id, nominee: None, candidacy_delay: None },
         })
     }
 
-    fn play(&mut self, until: Time) -> Result<Vec<String>, String> {
+    fn advance_to(&mut self, until: Time) -> Result<Vec<String>, String> {
         let mut out = vec![];
         while let Some(alarm) = self.machine.as_ref().and_then(Holder::wake_at).filter(|alarm| *alarm <= until) {
             self.now = alarm.max(self.now);
@@ -120,7 +122,7 @@ impl Subject {
     fn act(&mut self, rest: &str) -> Result<Vec<String>, String> {
         let epoch = match rest.strip_prefix("in ") {
             Some(epoch) => Some(parse(Some(epoch))?),
-            None => self.machine.as_ref().ok_or("the script must start with \"begin\"")?.holds(self.now),
+            None => self.machine.as_ref().ok_or("the script must start with \"begin\"")?.held_epoch(self.now),
         };
         let Some(epoch) = epoch else { return Ok(vec!["is not the holder".into()]) };
         Ok(vec![match self.fence.admit(epoch) {
@@ -136,11 +138,11 @@ impl Subject {
         let of = |name: &str| words.iter().position(|word| *word == name).and_then(|at| words.get(at + 1)).copied();
         let nodes = of("without").unwrap_or_default().split(',').filter(|word| !word.is_empty());
         let without = nodes.map(|word| parse(Some(word)).map(NodeId)).collect::<Result<BTreeSet<_>, _>>()?;
-        let nomination = Nomination::of(&Question {
+        let nomination = Nomination::of(&NominationRequest {
             policy,
             candidates: &self.candidates,
-            sitting: of("sitting").map(|word| parse(Some(word)).map(NodeId)).transpose()?,
-            without: &without,
+            incumbent: of("sitting").map(|word| parse(Some(word)).map(NodeId)).transpose()?,
+            excluded: &without,
             quorum: parse(of("quorum").or(Some("2")))?,
             random: parse(of("random").or(Some("0")))?,
             timeouts: (Duration::from_millis(150), Duration::from_millis(300)),

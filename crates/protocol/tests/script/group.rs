@@ -11,14 +11,14 @@
 use super::parse;
 use atoll_model::SiteId;
 use atoll_protocol::Time;
-use atoll_protocol::group::{Answer, Driver, History, MemberLog, Request, Rule, Standing};
+use atoll_protocol::group::{Driver, History, MemberLog, MemberResponse, MemberRole, QuorumConfig, Request};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub(super) struct Subject {
     driver: Option<Driver>,
     members: BTreeSet<SiteId>,
-    under_way: BTreeMap<SiteId, Request>,
+    in_flight: BTreeMap<SiteId, Request>,
     /// The driver's state after the previous line, so that only changes are printed.
     facts: Vec<String>,
 }
@@ -26,7 +26,7 @@ pub(super) struct Subject {
 impl super::Subject for Subject {
     fn input(&mut self, line: &str) -> Result<Vec<String>, String> {
         let words: Vec<&str> = line.split(' ').collect();
-        let mut said = vec![];
+        let mut output = vec![];
         if let ["begin", epoch, "with", members, "t", failures, wanted @ ..] = &words[..] {
             let stored = rule(members, failures)?;
             let wanted =
@@ -35,23 +35,25 @@ impl super::Subject for Subject {
             let driver = Some(Driver::new(parse(Some(epoch))?, stored, wanted));
             *self = Subject { driver, members, ..Subject::default() };
         } else {
-            said.extend(self.tell(&words)?);
+            output.extend(self.apply_input(&words)?);
         }
         let driver = self.driver.as_ref().ok_or("the script must start with \"begin\"")?;
         let facts = facts(driver);
-        said.extend(facts.iter().filter(|fact| !self.facts.contains(fact)).cloned());
+        output.extend(facts.iter().filter(|fact| !self.facts.contains(fact)).cloned());
         self.facts = facts;
-        let mut asked: Vec<(Request, Vec<SiteId>)> = vec![];
+        let mut requests: Vec<(Request, Vec<SiteId>)> = vec![];
         for member in &self.members {
-            let Some(request) = driver.next(*member).filter(|_| !self.under_way.contains_key(member)) else { continue };
-            self.under_way.insert(*member, request.clone());
-            match asked.iter_mut().find(|(same, _)| *same == request) {
+            let Some(request) = driver.next_request(*member).filter(|_| !self.in_flight.contains_key(member)) else {
+                continue;
+            };
+            self.in_flight.insert(*member, request.clone());
+            match requests.iter_mut().find(|(same, _)| *same == request) {
                 Some((_, members)) => members.push(*member),
-                None => asked.push((request, vec![*member])),
+                None => requests.push((request, vec![*member])),
             }
         }
-        said.extend(asked.iter().map(|(request, members)| format!("{}: {}", list(members), text(request))));
-        Ok(said)
+        output.extend(requests.iter().map(|(request, members)| format!("{}: {}", list(members), text(request))));
+        Ok(output)
     }
 
     fn wake_at(&self) -> Option<Time> {
@@ -60,7 +62,7 @@ impl super::Subject for Subject {
 }
 
 impl Subject {
-    fn tell(&mut self, words: &[&str]) -> Result<Option<String>, String> {
+    fn apply_input(&mut self, words: &[&str]) -> Result<Option<String>, String> {
         let driver = self.driver.as_mut().ok_or("the script must start with \"begin\"")?;
         match words {
             ["propose"] => {
@@ -75,17 +77,17 @@ impl Subject {
                 let has_started = driver.rebuild(SiteId(parse(Some(member))?));
                 return Ok((!has_started).then(|| "refused".into()));
             }
-            ["stored"] => driver.rule_stored(),
-            [members, news @ ..] => {
+            ["stored"] => driver.mark_config_stored(),
+            [members, event @ ..] => {
                 for member in sites(members)? {
-                    match news {
-                        ["applied", through] => driver.checkpointed(member, parse(Some(through))?),
-                        ["differs"] => driver.differs(member),
-                        ["unreachable"] => driver.answered(member, &Request::Seal, Answer::Failed),
+                    match event {
+                        ["applied", through] => driver.record_checkpoint(member, parse(Some(through))?),
+                        ["differs"] => driver.mark_diverged(member),
+                        ["unreachable"] => driver.handle_response(member, &Request::Seal, MemberResponse::Failed),
                         _ => {
                             let request =
-                                self.under_way.remove(&member).ok_or("the member has no request in flight")?;
-                            driver.answered(member, &request, answer(&request, news)?);
+                                self.in_flight.remove(&member).ok_or("the member has no request in flight")?;
+                            driver.handle_response(member, &request, parse_response(&request, event)?);
                         }
                     }
                 }
@@ -96,23 +98,25 @@ impl Subject {
     }
 }
 
-fn answer(request: &Request, words: &[&str]) -> Result<Answer, String> {
+fn parse_response(request: &Request, words: &[&str]) -> Result<MemberResponse, String> {
     match (request, words) {
-        (_, ["failed"]) => Ok(Answer::Failed),
-        (_, ["fenced"]) => Ok(Answer::Fenced),
-        (Request::Seal, ["voter", batches @ ..]) => sealed(Standing::Voter, batches),
-        (Request::Seal, ["learner", batches @ ..]) => sealed(Standing::Learner, batches),
-        (Request::Seal, ["blank"]) => sealed(Standing::Blank, &[]),
+        (_, ["failed"]) => Ok(MemberResponse::Failed),
+        (_, ["fenced"]) => Ok(MemberResponse::Fenced),
+        (Request::Seal, ["voter", batches @ ..]) => sealed(MemberRole::Voter, batches),
+        (Request::Seal, ["learner", batches @ ..]) => sealed(MemberRole::Learner, batches),
+        (Request::Seal, ["blank"]) => sealed(MemberRole::Blank, &[]),
         (Request::Append { first, last }, ["has", index]) => match parse(Some(index))? {
-            index if (*first..=*last).contains(&index) => Ok(Answer::Appended(index)),
+            index if (*first..=*last).contains(&index) => Ok(MemberResponse::Appended(index)),
             _ => Err(format!("response does not match request \"{}\"", text(request))),
         },
-        (Request::Align { .. } | Request::Trim(_) | Request::Admit | Request::Rebuild(_), ["done"]) => Ok(Answer::Done),
+        (Request::Align { .. } | Request::Trim(_) | Request::Admit | Request::Rebuild(_), ["done"]) => {
+            Ok(MemberResponse::Done)
+        }
         _ => Err(format!("response does not match request \"{}\"", text(request))),
     }
 }
 
-fn sealed(standing: Standing, batches: &[&str]) -> Result<Answer, String> {
+fn sealed(standing: MemberRole, batches: &[&str]) -> Result<MemberResponse, String> {
     let mut log = MemberLog { standing, history: History::default(), trimmed: 0, last: 0 };
     for batch in batches {
         if *batch == "|" {
@@ -125,18 +129,18 @@ fn sealed(standing: Standing, batches: &[&str]) -> Result<Answer, String> {
         }
         log.last += 1;
     }
-    Ok(Answer::Sealed(log))
+    Ok(MemberResponse::Sealed(log))
 }
 
 fn facts(driver: &Driver) -> Vec<String> {
-    let told = |rule: &Rule| format!("{} t {}", list(&rule.members), rule.failures);
+    let describe = |rule: &QuorumConfig| format!("{} t {}", list(&rule.members), rule.failures);
     let facts = [
         driver.adopted_from().map(|member| format!("adopt the log of {}", member.0)),
         (driver.committed() > 0).then(|| format!("committed {}", driver.committed())),
         (driver.committed() > 0 && !driver.has_quorum()).then(|| "no quorum".into()),
         driver.wants_batch().then(|| "both rules commit from the next batch on".into()),
-        driver.rule_to_store().map(|rule| format!("store {}", told(rule))),
-        driver.is_over().then(|| "over".into()),
+        driver.config_to_store().map(|rule| format!("store {}", describe(rule))),
+        driver.is_terminated().then(|| "over".into()),
     ];
     facts.into_iter().flatten().collect()
 }
@@ -153,8 +157,8 @@ fn text(request: &Request) -> String {
     }
 }
 
-fn rule(members: &str, failures: &str) -> Result<Rule, String> {
-    Ok(Rule { members: sites(members)?.into_iter().collect(), failures: parse(Some(failures))? })
+fn rule(members: &str, failures: &str) -> Result<QuorumConfig, String> {
+    Ok(QuorumConfig { members: sites(members)?.into_iter().collect(), failures: parse(Some(failures))? })
 }
 
 fn sites(word: &str) -> Result<Vec<SiteId>, String> {

@@ -11,18 +11,18 @@
 
 use super::parse;
 use atoll_model::SiteId;
-use atoll_model::leaderless::{Asked, Clock, Role, Standing};
+use atoll_model::leaderless::{Clock, ReplicaProgress, ReplicaRole, TransferRequest};
 use atoll_protocol::Time;
-use atoll_protocol::leaderless::{Acks, Floor, Next, Other, Place, next};
+use atoll_protocol::leaderless::{Acks, AllocationStatus, GcTracker, PeerReplica, SyncAction, next_sync_action};
 
 const OWN: SiteId = SiteId(1);
 
 #[derive(Default)]
 pub(super) struct Subject {
-    own: Standing,
-    place: Option<Place>,
-    others: Vec<Other>,
-    floor: Floor,
+    own: ReplicaProgress,
+    place: Option<AllocationStatus>,
+    peers: Vec<PeerReplica>,
+    gc: GcTracker,
     acks: Option<Acks>,
 }
 
@@ -30,36 +30,36 @@ impl super::Subject for Subject {
     fn input(&mut self, line: &str) -> Result<Vec<String>, String> {
         let words: Vec<&str> = line.split(' ').collect();
         match words.as_slice() {
-            ["own", rest @ ..] => self.own = standing(rest)?,
+            ["own", rest @ ..] => self.own = parse_replica_state(rest)?,
             ["place", word] => self.place = Some(place(word)?),
-            ["heard", other, meant, rest @ ..] => {
+            ["heard", other, status, rest @ ..] => {
                 let (site, followed) = (site(other)?, rest.strip_suffix(&["unfollowed"]));
-                let standing = Some(standing(followed.unwrap_or(rest))?);
-                self.others.retain(|other| other.site != site);
-                self.others.push(Other { site, place: place(meant)?, standing, is_followed: followed.is_none() });
+                let state = Some(parse_replica_state(followed.unwrap_or(rest))?);
+                self.peers.retain(|other| other.site != site);
+                self.peers.push(PeerReplica { site, status: place(status)?, state, is_followed: followed.is_none() });
             }
             ["next"] => return Ok(vec![self.next()]),
             ["forget", time] => {
-                let forget = self.floor.step(OWN, &self.own, parse(Some(time))?, &self.others);
+                let forget = self.gc.step(OWN, &self.own, parse(Some(time))?, &self.peers);
                 let deletions =
                     forget.deletions.map(|(until, floor)| format!("tombstones until {until}, floor {}", text(&floor)));
                 return Ok([format!("log up to {}", text(&forget.log))].into_iter().chain(deletions).collect());
             }
-            ["write", quorum, copies, spare @ ..] => {
+            ["write", quorum, replicas, spare @ ..] => {
                 let copy = |word: &str| Ok((site(word.trim_start_matches('!'))?, !word.starts_with('!')));
-                let copies = copies.split(',').map(copy).collect::<Result<Vec<_>, String>>()?;
+                let replicas = replicas.split(',').map(copy).collect::<Result<Vec<_>, String>>()?;
                 let spare = spare.iter().map(|word| site(word)).collect::<Result<_, _>>()?;
-                let acks = self.acks.insert(Acks::new(parse(Some(quorum))?, OWN, &copies, spare));
+                let acks = self.acks.insert(Acks::new(parse(Some(quorum))?, OWN, &replicas, spare));
                 return Ok(acks
-                    .asked()
+                    .pending()
                     .iter()
-                    .map(|(site, stands_in)| ask(*site, *stands_in))
+                    .map(|(site, is_stand_in)| format_request(*site, *is_stand_in))
                     .chain(outcome(acks))
                     .collect());
             }
             [answer @ ("has" | "fails"), other] => {
                 let acks = self.acks.as_mut().ok_or("no write is in progress")?;
-                let asked = acks.answered(site(other)?, *answer == "has").map(|site| ask(site, true));
+                let asked = acks.record_response(site(other)?, *answer == "has").map(|site| format_request(site, true));
                 return Ok(asked.into_iter().chain(outcome(acks)).collect());
             }
             _ => return Err("unknown input".into()),
@@ -74,23 +74,25 @@ impl super::Subject for Subject {
 
 impl Subject {
     fn next(&self) -> String {
-        match next(OWN, self.place.unwrap_or(Place::Serving), &self.own, &self.others) {
-            Some(Next::Ask(site, Asked::Since(clock))) => format!("ask {site} for all since {}", text(&clock)),
-            Some(Next::Ask(site, Asked::Everything)) => format!("ask {site} for everything"),
-            Some(Next::Ask(site, Asked::Log)) => format!("ask {site} for log"),
-            Some(Next::Void) => "void".into(),
-            Some(Next::Discard) => "discard".into(),
+        match next_sync_action(OWN, self.place.unwrap_or(AllocationStatus::Serving), &self.own, &self.peers) {
+            Some(SyncAction::Pull(site, TransferRequest::Since(clock))) => {
+                format!("ask {site} for all since {}", text(&clock))
+            }
+            Some(SyncAction::Pull(site, TransferRequest::Everything)) => format!("ask {site} for everything"),
+            Some(SyncAction::Pull(site, TransferRequest::Log)) => format!("ask {site} for log"),
+            Some(SyncAction::MarkVoid) => "void".into(),
+            Some(SyncAction::Discard) => "discard".into(),
             None => "nothing".into(),
         }
     }
 }
 
-fn ask(site: SiteId, stands_in: bool) -> String {
-    format!("ask {site}{}", if stands_in { " to stand in" } else { "" })
+fn format_request(site: SiteId, is_stand_in: bool) -> String {
+    format!("ask {site}{}", if is_stand_in { " to stand in" } else { "" })
 }
 
 fn outcome(acks: &Acks) -> Option<String> {
-    let (natural, hinted) = acks.achieved();
+    let (natural, hinted) = acks.acknowledged();
     match (acks.is_met(), acks.can_be_met()) {
         (true, _) => Some(format!("met: natural={} hinted={}", natural.len(), hinted.len())),
         (false, false) => Some("cannot be met".into()),
@@ -102,18 +104,26 @@ fn site(word: &str) -> Result<SiteId, String> {
     parse(Some(word)).map(SiteId)
 }
 
-fn place(word: &str) -> Result<Place, String> {
-    let places = [("serving", Place::Serving), ("joining", Place::Joining), ("outside", Place::Outside)];
+fn place(word: &str) -> Result<AllocationStatus, String> {
+    let places = [
+        ("serving", AllocationStatus::Serving),
+        ("joining", AllocationStatus::Joining),
+        ("outside", AllocationStatus::Unallocated),
+    ];
     places
         .into_iter()
         .find_map(|(name, status)| name.eq_ignore_ascii_case(word).then_some(status))
         .ok_or_else(|| "invalid allocation status".into())
 }
 
-fn standing(words: &[&str]) -> Result<Standing, String> {
+fn parse_replica_state(words: &[&str]) -> Result<ReplicaProgress, String> {
     let [role, own, rest @ ..] = words else { return Err("expected a role and a clock".into()) };
-    let roles =
-        [("untouched", Role::Untouched), ("whole", Role::Whole), ("standin", Role::StandIn), ("void", Role::Void)];
+    let roles = [
+        ("untouched", ReplicaRole::Untouched),
+        ("whole", ReplicaRole::Whole),
+        ("standin", ReplicaRole::StandIn),
+        ("void", ReplicaRole::Void),
+    ];
     let role = roles
         .into_iter()
         .find_map(|(name, value)| name.eq_ignore_ascii_case(role).then_some(value))
@@ -121,7 +131,7 @@ fn standing(words: &[&str]) -> Result<Standing, String> {
     let named =
         |name: &str, otherwise| clock(rest.chunks(2).find(|pair| pair[0] == name).map_or(otherwise, |pair| pair[1]));
     let (floor, horizon, logged_since) = (named("floor", "-")?, named("horizon", own)?, named("log", "-")?);
-    Ok(Standing { role, clock: clock(own)?, horizon, logged_since, floor, ..Standing::default() })
+    Ok(ReplicaProgress { role, clock: clock(own)?, horizon, logged_since, floor, ..ReplicaProgress::default() })
 }
 
 fn clock(word: &str) -> Result<Clock, String> {

@@ -9,8 +9,8 @@ use super::{CLUSTER, incarnation, parse, pause};
 use atoll_model::{ClusterId, NodeId};
 use atoll_protocol::Time;
 use atoll_protocol::membership::{
-    Address, Body, Claim, Effect, Heartbeat, Input, Membership, Message, Options, Record, Seen, Told, Update, Versions,
-    View,
+    Address, Body, Claim, Effect, Heartbeat, Input, Liveness, Membership, Message, NodeStats, Options, Record, Update,
+    Versions, View,
 };
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ impl super::Subject for Subject {
             return Ok(vec![]);
         }
         if let Some(time) = pause(line) {
-            return self.play(self.now + time);
+            return self.advance_to(self.now + time);
         }
         let machine = self.machine.as_mut().ok_or("the script must start with \"begin\"")?;
         let node = || parse(Some(rest)).map(NodeId);
@@ -43,12 +43,14 @@ impl super::Subject for Subject {
             "join" => Input::Join(rest.split(' ').map(|word| Address(word.into())).collect()),
             "leave" => Input::Leave,
             "remove" => Input::Remove(node()?),
-            "absent" => Input::Absent(node()?),
+            "absent" => Input::ConnectionRefused(node()?),
             "took" => {
                 let (node, micros) = rest.split_once(' ').ok_or("expected a node and microseconds")?;
                 Input::RoundTrip(NodeId(parse(Some(node))?), Duration::from_micros(parse(Some(micros))?))
             }
-            "tell" => Input::Tell(Told { lag: Duration::from_millis(parse(Some(rest))?), ..Told::default() }),
+            "tell" => {
+                Input::SetStats(NodeStats { lag: Duration::from_millis(parse(Some(rest))?), ..NodeStats::default() })
+            }
             _ => Input::Received(message(line)?),
         };
         Ok(machine.step(self.now, input).iter().map(Effect::to_string).collect())
@@ -60,7 +62,7 @@ impl super::Subject for Subject {
 }
 
 impl Subject {
-    fn play(&mut self, until: Time) -> Result<Vec<String>, String> {
+    fn advance_to(&mut self, until: Time) -> Result<Vec<String>, String> {
         let machine = self.machine.as_mut().ok_or("the script must start with \"begin\"")?;
         let mut out = vec![];
         while let Some(alarm) = machine.wake_at().filter(|alarm| *alarm <= until) {
@@ -89,7 +91,7 @@ fn address(node: NodeId) -> Address {
 }
 
 fn message(line: &str) -> Result<Message, String> {
-    let (head, said) = line.split_once(": ").unwrap_or((line, ""));
+    let (head, payload) = line.split_once(": ").unwrap_or((line, ""));
     let mut words = head.split(' ');
     let (mut cluster, mut versions, mut at, mut left) = (CLUSTER, Versions { newest: 1, oldest: 1 }, None, false);
     let sender = loop {
@@ -111,18 +113,18 @@ fn message(line: &str) -> Result<Message, String> {
     let node = NodeId(parse(Some(node))?);
     let claim = Claim { left, ..claim("alive", run)? };
     let from = Record { node, address: at.unwrap_or_else(|| address(node)), claim, crashes: 0 };
-    let what = words.next();
+    let kind = words.next();
     let mut number = || parse::<u16>(words.next().filter(|word| *word != "for").or_else(|| words.next()));
-    let body = match what {
+    let body = match kind {
         Some("ping" | "ack") => {
             let asked_by = if head.contains(" for ") { Some(NodeId(number()?)) } else { None };
-            let gossip = said.split(", ").filter(|word| !word.is_empty()).map(update).collect::<Result<_, _>>()?;
-            let heartbeat = Heartbeat { uptime: Duration::from_secs(60), told: Told::default(), asked_by, gossip };
-            if what == Some("ping") { Body::Ping(heartbeat) } else { Body::Ack(heartbeat) }
+            let gossip = payload.split(", ").filter(|word| !word.is_empty()).map(update).collect::<Result<_, _>>()?;
+            let heartbeat = Heartbeat { uptime: Duration::from_secs(60), told: NodeStats::default(), asked_by, gossip };
+            if kind == Some("ping") { Body::Ping(heartbeat) } else { Body::Ack(heartbeat) }
         }
         Some("probe") => Body::Probe { target: NodeId(number()?) },
         Some("vouch") => Body::Vouch { target: NodeId(number()?), run: number()?.into() },
-        Some("refused") => Body::Refused(serde_json::from_str(said).map_err(|e| e.to_string())?),
+        Some("refused") => Body::Refused(serde_json::from_str(payload).map_err(|e| e.to_string())?),
         _ => return Err("unknown message type".into()),
     };
     Ok(Message { cluster, versions, from, body })
@@ -143,9 +145,9 @@ fn claim(state: &str, run: &str) -> Result<Claim, String> {
     let (run, refutation) = run.split_once('.').ok_or("run.refutation")?;
     let (run, refutation) = (parse(Some(run))?, parse(Some(refutation))?);
     let seen = match state {
-        "suspect" => Seen::Suspect,
-        "down" => Seen::Down,
-        "alive" | "left" => Seen::Alive,
+        "suspect" => Liveness::Suspect,
+        "down" => Liveness::Down,
+        "alive" | "left" => Liveness::Alive,
         _ => return Err(format!("{state}: unknown state")),
     };
     Ok(Claim { run, left: state == "left", refutation, seen })

@@ -24,7 +24,7 @@ impl super::Subject for Subject {
         let machine = self.machine.as_mut().ok_or("the script must start with \"begin\"")?;
         if verb == "view" {
             let branches = machine.in_doubt().map(|(gid, verdict)| match verdict {
-                atoll_protocol::recovery::Verdict::Ask => format!("{gid} Ask"),
+                atoll_protocol::recovery::Verdict::QueryLedger => format!("{gid} Ask"),
                 _ => format!("{gid} {verdict:?}"),
             });
             let decisions = machine.decisions().map(|decision| format!("decided {}", decision.transaction));
@@ -67,12 +67,12 @@ fn input(verb: &str, rest: &str) -> Result<Input, String> {
         "add" => Ok(Input::Add(participant(Some(rest))?)),
         "remove" => Ok(Input::Remove(participant(Some(rest))?)),
         "sweep" => Ok(Input::Sweep(participant(Some(rest))?)),
-        "finished" => Ok(Input::Finished(named(rest)?)),
-        "failed" => Ok(Input::Failed(named(rest)?)),
+        "finished" => Ok(Input::Finished(parse_branch(rest)?)),
+        "failed" => Ok(Input::Failed(parse_branch(rest)?)),
         "told" => {
-            let gid = named(words.next().unwrap_or_default())?;
+            let gid = parse_branch(words.next().unwrap_or_default())?;
             let decision = words.next().filter(|word| *word != "nothing").map(decision).transpose()?;
-            Ok(Input::Told { gid, decision })
+            Ok(Input::LedgerResult { gid, decision })
         }
         "unlisted" => Ok(Input::ListFailed { participant: participant(words.next())?, round: parse(words.next())? }),
         "listed" => {
@@ -99,7 +99,7 @@ fn input(verb: &str, rest: &str) -> Result<Input, String> {
     }
 }
 
-fn named(word: &str) -> Result<Gid, String> {
+fn parse_branch(word: &str) -> Result<Gid, String> {
     branch(word).ok_or_else(|| format!("{word}: not a branch"))
 }
 

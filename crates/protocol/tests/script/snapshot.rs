@@ -1,16 +1,16 @@
-//! The script adapter for [`Snapshots`].
+//! The script adapter for [`SnapshotCoordinator`].
 //!
 //! `commit 7 1 2` requests the second phase of transaction 7 at participants 1 and 2. `read 1 ...` starts reader 1.
 //! `begin` may list participants that recovery has not resolved yet.
 
 use super::{parse, participant, participants, pause, transaction};
-use atoll_protocol::snapshot::{Effect, Input, Options, ReaderId, Snapshots};
+use atoll_protocol::snapshot::{Effect, Input, Options, ReaderId, SnapshotCoordinator};
 use atoll_protocol::{Time, TransactionId};
 
 #[derive(Default)]
 pub(super) struct Subject {
     now: Time,
-    machine: Option<Snapshots>,
+    machine: Option<SnapshotCoordinator>,
 }
 
 impl super::Subject for Subject {
@@ -18,7 +18,7 @@ impl super::Subject for Subject {
         let (verb, rest) = line.split_once(' ').unwrap_or((line, ""));
         if verb == "begin" {
             let unsettled = participants(rest.strip_prefix("unsettled ").unwrap_or_default())?;
-            self.machine = Some(Snapshots::new(Options::default(), unsettled));
+            self.machine = Some(SnapshotCoordinator::new(Options::default(), unsettled));
             return Ok(vec![]);
         }
         let machine = self.machine.as_mut().ok_or("the script must start with \"begin\"")?;
@@ -36,7 +36,7 @@ impl super::Subject for Subject {
     }
 
     fn wake_at(&self) -> Option<Time> {
-        self.machine.as_ref().and_then(Snapshots::wake_at)
+        self.machine.as_ref().and_then(SnapshotCoordinator::wake_at)
     }
 }
 
@@ -49,7 +49,7 @@ fn input(verb: &str, rest: &str) -> Result<Input, String> {
         "applied" => Ok(Input::Applied(id()?, participant(Some(others))?)),
         "withdraw" => Ok(Input::Withdraw(id()?)),
         "overdue" => Ok(Input::Overdue(id()?)),
-        "settled" => Ok(Input::Settled(participant(Some(first))?)),
+        "settled" => Ok(Input::Resolved(participant(Some(first))?)),
         "read" => Ok(Input::Read(reader()?, participants(others)?)),
         "opened" => Ok(Input::Opened(reader()?)),
         "leave" => Ok(Input::Leave(reader()?)),

@@ -8,7 +8,7 @@
 
 use super::{incarnation, parse, pause};
 use atoll_protocol::timestamp::{
-    Client, Reply, Request, Server, ServerId, Servers, SessionId, WaiterId, client, server,
+    Client, Reply, Request, Server, ServerCount, ServerId, SessionId, WaiterId, client, server,
 };
 use atoll_protocol::{Backoff, Time};
 use std::num::NonZeroU16;
@@ -55,29 +55,29 @@ impl super::Subject for Subject {
 
 impl Subject {
     fn begin(&mut self, words: &[&str]) -> Result<Vec<String>, String> {
-        let servers = |word: &&str| Servers::new(parse(Some(word))?).map_err(|e| e.to_string());
+        let servers = |word: &&str| ServerCount::new(parse(Some(word))?).map_err(|e| e.to_string());
         let (words, bare) = match words {
             [words @ .., "bare"] => (words, true),
             words => (words, false),
         };
         match words {
             ["server", id, "of", number, "limit", limit] => {
-                let (lease, waiting) = if bare { (0, 0) } else { (100, 2) };
-                let options = server::Options { lease, waiting, retry: Backoff::default() };
+                let (lease, max_waiting) = if bare { (0, 0) } else { (100, 2) };
+                let options = server::Options { lease, max_waiting, retry: Backoff::default() };
                 let (id, limit) = (ServerId(parse(Some(id))?), parse(Some(limit))?);
                 let (server, effects) = Server::open(self.now, servers(number)?, id, limit, options);
                 self.machine = Some(Machine::Server(server));
                 Ok(effects.iter().map(server::Effect::to_string).collect())
             }
             ["client", run, "of", number] => {
-                let (sessions, waiters) = if bare { (0, 0) } else { (2, 5) };
+                let (max_sessions, max_waiters) = if bare { (0, 0) } else { (2, 5) };
                 let options = client::Options {
                     timeout: Duration::from_secs(5),
-                    answer: Duration::from_millis(100),
-                    retry: Backoff { first: Duration::from_millis(50), most: Duration::from_secs(3) },
-                    sessions,
-                    shared: NonZeroU16::new(3).ok_or("3 is not zero")?,
-                    waiters,
+                    request_timeout: Duration::from_millis(100),
+                    retry: Backoff { initial_delay: Duration::from_millis(50), max_delay: Duration::from_secs(3) },
+                    max_sessions,
+                    max_waiters_per_session: NonZeroU16::new(3).ok_or("3 is not zero")?,
+                    max_waiters,
                 };
                 self.machine = Some(Machine::Client(Client::new(incarnation(run)?, servers(number)?, options)));
                 Ok(vec![])
@@ -101,8 +101,8 @@ fn to_server(words: &[&str]) -> Result<server::Input, String> {
 
 fn to_client(words: &[&str]) -> Result<client::Input, String> {
     match words {
-        ["ask", waiter] => Ok(client::Input::Ask(WaiterId(parse(Some(waiter))?))),
-        ["leave", waiter] => Ok(client::Input::Leave(WaiterId(parse(Some(waiter))?))),
+        ["ask", waiter] => Ok(client::Input::Request(WaiterId(parse(Some(waiter))?))),
+        ["leave", waiter] => Ok(client::Input::Cancel(WaiterId(parse(Some(waiter))?))),
         ["clock", clock, "of", from, "for", id] => {
             let (clock, server) = (parse(Some(clock))?, ServerId(parse(Some(from))?));
             Ok(client::Input::Reply(Reply { session: session(id)?, server, clock }))

@@ -1,7 +1,7 @@
 //! Invariants that are checked after every step, for every response and at the end of a run.
 
-use super::World;
-use super::node::{Node, Reading};
+use super::CommitSimulation;
+use super::node::{Node, ReadState};
 use super::site::Site;
 use atoll_model::{Outcome, ParticipantId, Result};
 use atoll_protocol::TransactionId;
@@ -9,17 +9,17 @@ use atoll_protocol::commit::Committed;
 use atoll_protocol::snapshot::ReaderId;
 use std::collections::BTreeSet;
 
-impl World {
-    pub(super) fn answered(&mut self, id: TransactionId, answer: Result<Committed>) {
-        self.say(format_args!("RESPONSE {id} {answer:?}"));
-        match &answer {
+impl CommitSimulation {
+    pub(super) fn check_response(&mut self, id: TransactionId, response: Result<Committed>) {
+        self.trace(format_args!("RESPONSE {id} {response:?}"));
+        match &response {
             Ok(_) => self.counts.committed += 1,
             Err(e) if e.outcome() == Outcome::Indeterminate => self.counts.unknown += 1,
             Err(_) => self.counts.aborted += 1,
         }
         let Some(truth) = self.truth.get_mut(&id) else { panic!("response for {id}, which was never started") };
-        assert!(truth.answer.is_none(), "{id} got two responses");
-        if answer.as_ref().is_ok_and(|committed| committed.pending.is_empty()) {
+        assert!(truth.response.is_none(), "{id} got two responses");
+        if response.as_ref().is_ok_and(|committed| committed.pending.is_empty()) {
             for p in &truth.writers {
                 assert!(
                     self.sites[p].committed.contains(&id),
@@ -27,16 +27,16 @@ impl World {
                 );
             }
         }
-        truth.answer = Some(answer);
+        truth.response = Some(response);
     }
 
-    pub(super) fn read(&mut self, reader: ReaderId, reading: &Reading) {
+    pub(super) fn check_read(&mut self, reader: ReaderId, reading: &ReadState) {
         self.counts.reads += 1;
         for (id, truth) in &self.truth {
             let at: Vec<_> = truth.writers.intersection(&reading.sites).collect();
             let seen = at.iter().filter(|p| reading.seen[**p].contains(id)).count();
             assert!(seen == 0 || seen == at.len(), "read {} saw {id} torn: {:?}", reader.0, reading.seen);
-            let known = reading.known.contains(id);
+            let known = reading.acknowledged.contains(id);
             assert!(!known || seen == at.len(), "read {} missed {id}, which was acknowledged before", reader.0);
         }
     }
@@ -55,8 +55,8 @@ impl World {
                 let recorded = self.sites.values().any(|site| site.ever_recorded.contains(id));
                 assert!(recorded, "{id} is committed at {committed:?} before its decision was recorded");
             }
-            let refused = truth.answer.as_ref().and_then(|answer| answer.as_ref().err());
-            if refused.is_some_and(|error| error.outcome() == Outcome::Determinate) {
+            let error = truth.response.as_ref().and_then(|response| response.as_ref().err());
+            if error.is_some_and(|error| error.outcome() == Outcome::Determinate) {
                 assert!(committed.is_empty(), "{id} was reported as rolled back, but is committed at {committed:?}");
             }
         }
@@ -65,23 +65,23 @@ impl World {
         }
     }
 
-    pub(super) fn is_at_rest(&self) -> bool {
+    pub(super) fn is_quiescent(&self) -> bool {
         let mut living = self.sites.values().filter(|site| site.up);
         let resting = |node: &Node| {
             node.commits.is_empty()
                 && node.readers.is_empty()
                 && node.recovery.decisions().next().is_none()
-                && living.clone().all(|site| node.recovery.is_settled(site.id))
+                && living.clone().all(|site| node.recovery.is_resolved(site.id))
         };
         self.nodes.iter().flatten().all(resting)
             && living.all(|site| site.prepared.is_empty() && site.decisions().next().is_none())
     }
 
-    pub(super) fn check_rest(&self) {
+    pub(super) fn check_final_state(&self) {
         for (id, truth) in &self.truth {
             let committed = truth.writers.iter().filter(|p| self.sites[*p].committed.contains(id)).count();
             assert!(committed == 0 || committed == truth.writers.len(), "{id} is partially committed");
-            if let Some(Ok(_)) = truth.answer {
+            if let Some(Ok(_)) = truth.response {
                 assert_eq!(committed, truth.writers.len(), "{id} was acknowledged but is lost");
             }
         }

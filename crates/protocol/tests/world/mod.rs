@@ -9,12 +9,12 @@ mod node;
 mod site;
 
 use atoll_model::{ParticipantId, Result};
-use atoll_protocol::commit::{self, Committed, Participant, Records, Work};
+use atoll_protocol::commit::{self, BranchAccess, Committed, DecisionStorage, Participant};
 use atoll_protocol::snapshot::ReaderId;
 use atoll_protocol::{Decision, Incarnation, Time, TransactionId, recovery};
 use atoll_sim::Rng;
-use node::{About, Event, Node, Output, Reading};
-use site::{Mood, Reply, Request, Site};
+use node::{Event, Node, Output, ReadState, RequestContext};
+use site::{EngineBehavior, Reply, Request, Site};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -23,9 +23,9 @@ use std::time::Duration;
 pub(crate) struct Faults {
     /// Probabilities that a message is dropped or duplicated, in thousandths.
     pub(crate) loss: usize,
-    pub(crate) copies: usize,
+    pub(crate) duplicates: usize,
     /// Probability that a participant rejects a request, in thousandths.
-    pub(crate) refusals: usize,
+    pub(crate) rejections: usize,
     /// Probability of a crash at each step, in thousandths.
     pub(crate) crashes: usize,
     /// A single crash at the given step, of the given participant or else of the coordinating node.
@@ -33,43 +33,43 @@ pub(crate) struct Faults {
     /// Adds a second coordinating node. With `permanent_crash`, it never restarts after a crash.
     pub(crate) two_nodes: bool,
     /// Lets timeouts expire while responses are still in flight.
-    pub(crate) haste: bool,
-    pub(crate) mortal: bool,
+    pub(crate) early_timeouts: bool,
+    pub(crate) permanent_crash: bool,
 }
 
 const STEPS: usize = 250;
 const TRANSACTIONS: usize = 8;
 /// Maximum number of fault-free steps until all work must be finished.
-const HEALING: usize = 20_000;
+const MAX_HEALING_STEPS: usize = 20_000;
 
-const STOCK: [ParticipantId; 2] = [ParticipantId(2), ParticipantId(3)];
+const PREPARING_PARTICIPANTS: [ParticipantId; 2] = [ParticipantId(2), ParticipantId(3)];
 /// The participant that cannot prepare and has a ledger.
 const LEDGER: ParticipantId = ParticipantId(4);
 
 #[derive(Debug)]
 struct Message {
-    asked_by: Incarnation,
-    about: About,
-    what: What,
+    requester: Incarnation,
+    context: RequestContext,
+    payload: Payload,
 }
 
 #[derive(Clone, Debug)]
-enum What {
+enum Payload {
     Request(ParticipantId, Request),
-    Answer(ParticipantId, Reply),
+    Response(ParticipantId, Reply),
     /// Notifies the requester that there will be no response.
     Lost(ParticipantId),
 }
 
 /// The ground truth about a transaction, which no simulated component can see.
 #[derive(Debug)]
-struct Truth {
+struct GroundTruth {
     writers: BTreeSet<ParticipantId>,
-    answer: Option<Result<Committed>>,
+    response: Option<Result<Committed>>,
 }
 
 /// The state of the simulation.
-pub(crate) struct World {
+pub(crate) struct CommitSimulation {
     rng: Rng,
     faults: Faults,
     now: Time,
@@ -77,7 +77,7 @@ pub(crate) struct World {
     nodes: Vec<Option<Node>>,
     epochs: Vec<u32>,
     sites: BTreeMap<ParticipantId, Site>,
-    truth: BTreeMap<TransactionId, Truth>,
+    truth: BTreeMap<TransactionId, GroundTruth>,
     readers: u64,
     healed: bool,
     pub(crate) counts: Counts,
@@ -105,51 +105,51 @@ impl std::ops::AddAssign for Counts {
     }
 }
 
-impl World {
+impl CommitSimulation {
     /// Injects faults, then heals the system and checks that all work completes.
     pub(crate) fn run(&mut self) {
         for step in 0..STEPS {
-            self.trouble(step);
+            self.inject_faults(step);
             self.check();
         }
         self.heal();
     }
 
-    pub(crate) fn new(seed: u64, faults: Faults, traced: bool) -> World {
+    pub(crate) fn new(seed: u64, faults: Faults, traced: bool) -> CommitSimulation {
         let nodes = if faults.two_nodes { 2 } else { 1 };
         let homes = (0..nodes).map(home);
-        let mut world = World {
+        let mut simulation = CommitSimulation {
             rng: Rng::new(seed),
             faults,
             now: Time(0),
             net: vec![],
             nodes: (0..nodes).map(|_| None).collect(),
             epochs: vec![0; nodes],
-            sites: homes.chain(STOCK).chain([LEDGER]).map(|p| (p, Site::new(p))).collect(),
+            sites: homes.chain(PREPARING_PARTICIPANTS).chain([LEDGER]).map(|p| (p, Site::new(p))).collect(),
             truth: BTreeMap::new(),
             readers: 0,
             healed: false,
             counts: Counts::default(),
             traced,
         };
-        world.say(format_args!("{faults:?}"));
-        (0..nodes).for_each(|node| world.start(node));
-        world
+        simulation.trace(format_args!("{faults:?}"));
+        (0..nodes).for_each(|node| simulation.start(node));
+        simulation
     }
 
-    fn say(&self, what: std::fmt::Arguments<'_>) {
+    fn trace(&self, payload: std::fmt::Arguments<'_>) {
         if self.traced {
-            println!("{} {what}", self.now);
+            println!("{} {payload}", self.now);
         }
     }
 
     // Fault injection.
 
-    fn trouble(&mut self, step: usize) {
-        if let Some((at, whom)) = self.faults.crash_at
+    fn inject_faults(&mut self, step: usize) {
+        if let Some((at, victim)) = self.faults.crash_at
             && at == step
         {
-            match whom {
+            match victim {
                 None => self.crash_node(0),
                 Some(nth) => self.crash_site(nth),
             }
@@ -161,7 +161,7 @@ impl World {
             0..8 => self.begin_transaction(),
             8..12 => self.begin_read(),
             12..18 => self.restart_something(),
-            18 => self.bury(),
+            18 => self.report_dead_node(),
             19..25 => self.let_time_pass(),
             _ if self.net.is_empty() => self.let_time_pass(),
             _ => self.deliver(),
@@ -181,18 +181,18 @@ impl World {
     fn crash_node(&mut self, node: usize) {
         let Some(dead) = self.nodes[node].take() else { return };
         self.counts.crashes += 1;
-        self.say(format_args!("CRASH node {node}"));
+        self.trace(format_args!("CRASH node {node}"));
         // Each write in flight to the node's own disk may or may not have completed.
         let (own, rest): (Vec<Message>, Vec<Message>) = std::mem::take(&mut self.net)
             .into_iter()
-            .partition(|m| matches!(m.what, What::Request(to, _) if to == dead.home) && m.asked_by == dead.me);
+            .partition(|m| matches!(m.payload, Payload::Request(to, _) if to == dead.home) && m.requester == dead.me);
         self.net = rest;
         for message in own {
-            if let What::Request(to, request) = message.what
+            if let Payload::Request(to, request) = message.payload
                 && self.rng.chance(500)
                 && let Some(site) = self.sites.get_mut(&to)
             {
-                site.handle(&request, Mood::Obliging);
+                site.handle(&request, EngineBehavior::Normal);
             }
         }
         if let Some(site) = self.sites.get_mut(&dead.home) {
@@ -205,8 +205,8 @@ impl World {
             hangups.extend(orphans.map(|(id, _)| (site.id, Request::Hangup(*id))));
         }
         for (to, request) in hangups {
-            let what = What::Request(to, request);
-            self.net.push(Message { asked_by: dead.me, about: About::Nothing, what });
+            let payload = Payload::Request(to, request);
+            self.net.push(Message { requester: dead.me, context: RequestContext::Nothing, payload });
         }
     }
 
@@ -216,7 +216,7 @@ impl World {
             return self.crash_node(node);
         }
         self.counts.crashes += 1;
-        self.say(format_args!("CRASH site {p}"));
+        self.trace(format_args!("CRASH site {p}"));
         if let Some(site) = self.sites.get_mut(&p) {
             site.crash();
         }
@@ -232,13 +232,13 @@ impl World {
 
     fn restart(&mut self, p: ParticipantId) {
         let node = (0..self.nodes.len()).find(|node| home(*node) == p);
-        if node == Some(1) && self.faults.mortal {
+        if node == Some(1) && self.faults.permanent_crash {
             return;
         }
         if let Some(site) = self.sites.get_mut(&p) {
             site.up = true;
         }
-        self.say(format_args!("RESTART {p}"));
+        self.trace(format_args!("RESTART {p}"));
         node.into_iter().for_each(|node| self.start(node));
     }
 
@@ -255,7 +255,9 @@ impl World {
     fn let_time_pass(&mut self) {
         let alarm = self.nodes.iter().flatten().filter_map(Node::wake_at).min();
         self.now = match alarm {
-            Some(alarm) if (self.faults.haste || self.net.is_empty()) && self.rng.chance(500) => alarm.max(self.now),
+            Some(alarm) if (self.faults.early_timeouts || self.net.is_empty()) && self.rng.chance(500) => {
+                alarm.max(self.now)
+            }
             _ => self.now + Duration::from_millis(self.rng.below(200) as u64),
         };
         self.tick();
@@ -275,12 +277,12 @@ impl World {
     fn send(&mut self, from: Incarnation, out: Vec<Output>) {
         for output in out {
             match output {
-                Output::Send(to, request, about) => {
-                    self.net.push(Message { asked_by: from, about, what: What::Request(to, request) });
+                Output::Send(to, request, context) => {
+                    self.net.push(Message { requester: from, context, payload: Payload::Request(to, request) });
                 }
-                Output::Answered(id, answer) => self.answered(id, answer),
-                Output::Read(reader, reading) => self.read(reader, &reading),
-                Output::Failed(reader, error) => self.say(format_args!("READ {} fails: {error}", reader.0)),
+                Output::Responded(id, response) => self.check_response(id, response),
+                Output::Read(reader, reading) => self.check_read(reader, &reading),
+                Output::Failed(reader, error) => self.trace(format_args!("READ {} fails: {error}", reader.0)),
             }
         }
     }
@@ -289,67 +291,68 @@ impl World {
         let at = self.rng.below(self.net.len());
         let message = self.net.swap_remove(at);
         // Requests to a node's own disk are never lost, and a closed connection is always detected eventually.
-        let own = (0..self.nodes.len()).any(|n| message.is_about(home(n)) && message.asked_by == self.run_of(n));
-        let certain = own || matches!(message.what, What::Request(_, Request::Hangup(_)) | What::Lost(_));
+        let own =
+            (0..self.nodes.len()).any(|n| message.is_about(home(n)) && message.requester == self.incarnation_of(n));
+        let certain = own || matches!(message.payload, Payload::Request(_, Request::Hangup(_)) | Payload::Lost(_));
         if !certain && !self.healed && self.rng.chance(self.faults.loss) {
-            self.say(format_args!("LOSE {}", message.what));
+            self.trace(format_args!("LOSE {}", message.payload));
             return self.lose(message);
         }
-        match &message.what {
-            What::Request(to, request) => {
-                if !certain && !self.healed && request.may_repeat() && self.rng.chance(self.faults.copies) {
-                    self.net.push(Message { what: message.what.clone(), ..message });
+        match &message.payload {
+            Payload::Request(to, request) => {
+                if !certain && !self.healed && request.may_repeat() && self.rng.chance(self.faults.duplicates) {
+                    self.net.push(Message { payload: message.payload.clone(), ..message });
                 }
-                self.ask(*to, request.clone(), message);
+                self.deliver_request(*to, request.clone(), message);
             }
-            What::Answer(from, reply) => self.hear(&message, *from, Some(reply.clone())),
-            What::Lost(from) => self.hear(&message, *from, None),
+            Payload::Response(from, reply) => self.deliver_response(&message, *from, Some(reply.clone())),
+            Payload::Lost(from) => self.deliver_response(&message, *from, None),
         }
     }
 
-    fn run_of(&self, node: usize) -> Incarnation {
+    fn incarnation_of(&self, node: usize) -> Incarnation {
         node::run(node, self.epochs[node])
     }
 
     /// Drops a message. The requester detects half of the losses.
     fn lose(&mut self, message: Message) {
-        let (What::Request(p, _) | What::Answer(p, _) | What::Lost(p)) = message.what;
+        let (Payload::Request(p, _) | Payload::Response(p, _) | Payload::Lost(p)) = message.payload;
         if self.healed || self.rng.chance(500) {
-            self.net.push(Message { what: What::Lost(p), ..message });
+            self.net.push(Message { payload: Payload::Lost(p), ..message });
         }
     }
 
-    fn ask(&mut self, to: ParticipantId, request: Request, message: Message) {
-        let mood = match self.rng.chance(self.faults.refusals) && !self.healed {
-            true if self.rng.chance(500) => Mood::Refusing,
-            true => Mood::Strange,
-            false => Mood::Obliging,
+    fn deliver_request(&mut self, to: ParticipantId, request: Request, message: Message) {
+        let behavior = match self.rng.chance(self.faults.rejections) && !self.healed {
+            true if self.rng.chance(500) => EngineBehavior::Rejecting,
+            true => EngineBehavior::Reconnected,
+            false => EngineBehavior::Normal,
         };
         let Some(site) = self.sites.get_mut(&to).filter(|site| site.up) else { return self.lose(message) };
         let is_log = matches!(request, Request::Record { .. });
         // A log write may end with an unknown outcome, whether or not it took effect.
-        if is_log && mood == Mood::Strange {
+        if is_log && behavior == EngineBehavior::Reconnected {
             let done = self.rng.chance(500);
             if done {
-                site.handle(&request, Mood::Obliging);
+                site.handle(&request, EngineBehavior::Normal);
             }
-            self.say(format_args!("{to}: {request} -> lost, {}", if done { "done" } else { "not done" }));
-            self.net.push(Message { what: What::Lost(to), ..message });
+            self.trace(format_args!("{to}: {request} -> lost, {}", if done { "done" } else { "not done" }));
+            self.net.push(Message { payload: Payload::Lost(to), ..message });
             return;
         }
-        let reply = site.handle(&request, mood);
-        self.say(format_args!("{to}: {request} (by {}) -> {reply}", message.asked_by));
+        let reply = site.handle(&request, behavior);
+        self.trace(format_args!("{to}: {request} (by {}) -> {reply}", message.requester));
         if !matches!(reply, Reply::Nothing) {
-            self.net.push(Message { what: What::Answer(to, reply), ..message });
+            self.net.push(Message { payload: Payload::Response(to, reply), ..message });
         }
     }
 
     /// Delivers a response to the incarnation that sent the request, if it is still running.
-    fn hear(&mut self, message: &Message, p: ParticipantId, reply: Option<Reply>) {
-        let Some(event) = event(message.about, p, reply) else { return };
+    fn deliver_response(&mut self, message: &Message, p: ParticipantId, reply: Option<Reply>) {
+        let Some(event) = event(message.context, p, reply) else { return };
         let now = self.now;
-        if let Some(node) = self.nodes.iter_mut().flatten().find(|node| node.me == message.asked_by) {
-            let (me, out) = (node.me, node.hear(now, event));
+        if let Some(node) = self.nodes.iter_mut().flatten().find(|node| node.me == message.requester) {
+            let (me, out) = (node.me, node.handle_event(now, event));
             self.send(me, out);
         }
     }
@@ -365,26 +368,27 @@ impl World {
         let (me, id) = (node.me, node.next_transaction());
         let mut participants = vec![];
         for site in self.sites.values_mut().filter(|site| site.up) {
-            let mortal = site.id == home(1) && self.faults.mortal;
+            let mortal = site.id == home(1) && self.faults.permanent_crash;
             if mortal || self.rng.chance(350) {
                 continue;
             }
             let work = match self.rng.below(8) {
-                0 => Work::Read,
-                1 => Work::ValidatedRead,
-                _ => Work::Wrote,
+                0 => BranchAccess::Read,
+                1 => BranchAccess::ValidatedRead,
+                _ => BranchAccess::Wrote,
             };
-            site.active.insert(id, (me, work == Work::Wrote));
-            participants.push(taking_part(site.id, home(at), work));
+            site.active.insert(id, (me, work == BranchAccess::Wrote));
+            participants.push(participant_for(site.id, home(at), work));
         }
         self.commit(at, id, &participants);
     }
 
     fn commit(&mut self, at: usize, id: TransactionId, participants: &[Participant]) {
-        let writers: BTreeSet<_> = participants.iter().filter(|p| p.work == Work::Wrote).map(|p| p.id).collect();
-        self.say(format_args!("BEGIN {id} writes at {writers:?}"));
+        let writers: BTreeSet<_> =
+            participants.iter().filter(|p| p.access == BranchAccess::Wrote).map(|p| p.id).collect();
+        self.trace(format_args!("BEGIN {id} writes at {writers:?}"));
         let Some(node) = &mut self.nodes[at] else { return };
-        self.truth.insert(id, Truth { writers, answer: None });
+        self.truth.insert(id, GroundTruth { writers, response: None });
         let (me, out) = (node.me, node.commit(self.now, id, participants));
         self.send(me, out);
     }
@@ -402,13 +406,14 @@ impl World {
     }
 
     fn start_read(&mut self, sites: BTreeSet<ParticipantId>) {
-        let acknowledged = |truth: &Truth| matches!(truth.answer, Some(Ok(_)));
+        let acknowledged = |truth: &GroundTruth| matches!(truth.response, Some(Ok(_)));
         let known = self.truth.iter().filter(|(_, truth)| acknowledged(truth)).map(|(id, _)| *id).collect();
         self.readers += 1;
         let reader = ReaderId(self.readers);
-        self.say(format_args!("READ {} at {sites:?}", reader.0));
+        self.trace(format_args!("READ {} at {sites:?}", reader.0));
         let Some(node) = &mut self.nodes[0] else { return };
-        let (me, out) = (node.me, node.read(self.now, reader, Reading { sites, known, ..Reading::default() }));
+        let (me, out) =
+            (node.me, node.read(self.now, reader, ReadState { sites, acknowledged: known, ..ReadState::default() }));
         self.send(me, out);
     }
 
@@ -416,11 +421,11 @@ impl World {
 
     fn heal(&mut self) {
         self.healed = true;
-        self.say(format_args!("HEAL"));
+        self.trace(format_args!("HEAL"));
         let down: Vec<ParticipantId> = self.sites.values().filter(|site| !site.up).map(|site| site.id).collect();
         down.into_iter().for_each(|p| self.restart(p));
-        self.bury();
-        self.come_to_rest();
+        self.report_dead_node();
+        self.run_until_quiescent();
 
         // Check that new transactions and reads succeed.
         let all: Vec<ParticipantId> = self.sites.values().filter(|site| site.up).map(|site| site.id).collect();
@@ -429,41 +434,42 @@ impl World {
         all.iter().for_each(|p| {
             self.sites.get_mut(p).map(|site| site.active.insert(id, (me, true)));
         });
-        let participants: Vec<Participant> = all.iter().map(|p| taking_part(*p, home(0), Work::Wrote)).collect();
+        let participants: Vec<Participant> =
+            all.iter().map(|p| participant_for(*p, home(0), BranchAccess::Wrote)).collect();
         self.commit(0, id, &participants);
-        self.come_to_rest();
-        let answer = &self.truth[&id].answer;
-        assert!(matches!(answer, Some(Ok(committed)) if committed.pending.is_empty()), "{id} ends with {answer:?}");
+        self.run_until_quiescent();
+        let response = &self.truth[&id].response;
+        assert!(matches!(response, Some(Ok(committed)) if committed.pending.is_empty()), "{id} ends with {response:?}");
         if !self.faults.two_nodes {
             let before = self.counts.reads;
             self.start_read(all.into_iter().collect());
-            self.come_to_rest();
+            self.run_until_quiescent();
             assert_eq!(self.counts.reads, before + 1, "the last read did not succeed");
         }
     }
 
     /// Notifies the surviving node that the other one is dead, once its log can no longer grow.
-    fn bury(&mut self) {
-        if !self.faults.mortal || self.nodes.get(1).is_none_or(Option::is_some) {
+    fn report_dead_node(&mut self) {
+        if !self.faults.permanent_crash || self.nodes.get(1).is_none_or(Option::is_some) {
             return;
         }
         let log: Vec<Decision> = self.sites[&home(1)].decisions().cloned().collect();
-        let dead = self.run_of(1);
+        let dead = self.incarnation_of(1);
         let died = recovery::Input::Died { node: dead.node, through: dead.run, log };
         for input in [recovery::Input::Remove(home(1)), died] {
             if let Some(node) = &mut self.nodes[0] {
-                let (me, out) = (node.me, node.hear(self.now, Event::Recovery(input)));
+                let (me, out) = (node.me, node.handle_event(self.now, Event::Recovery(input)));
                 self.send(me, out);
             }
         }
     }
 
-    fn come_to_rest(&mut self) {
-        for _ in 0..HEALING {
+    fn run_until_quiescent(&mut self) {
+        for _ in 0..MAX_HEALING_STEPS {
             if !self.net.is_empty() {
                 self.deliver();
-            } else if self.is_at_rest() {
-                return self.check_rest();
+            } else if self.is_quiescent() {
+                return self.check_final_state();
             } else {
                 let alarm = self.nodes.iter().flatten().filter_map(Node::wake_at).min();
                 self.now = alarm.map_or(self.now, |alarm| alarm.max(self.now));
@@ -472,23 +478,23 @@ impl World {
             self.check();
         }
         let left: Vec<_> = self.sites.values().map(|site| (site.id, &site.prepared, &site.records)).collect();
-        panic!("not quiescent after {HEALING} steps: {left:?} {:?}", self.nodes);
+        panic!("not quiescent after {MAX_HEALING_STEPS} steps: {left:?} {:?}", self.nodes);
     }
 }
 
-impl std::fmt::Display for What {
+impl std::fmt::Display for Payload {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            What::Request(to, request) => write!(f, "{to}: {request}"),
-            What::Answer(from, reply) => write!(f, "{from}: -> {reply}"),
-            What::Lost(from) => write!(f, "{from}: -> lost"),
+            Payload::Request(to, request) => write!(f, "{to}: {request}"),
+            Payload::Response(from, reply) => write!(f, "{from}: -> {reply}"),
+            Payload::Lost(from) => write!(f, "{from}: -> lost"),
         }
     }
 }
 
 impl Message {
     fn is_about(&self, p: ParticipantId) -> bool {
-        let (What::Request(q, _) | What::Answer(q, _) | What::Lost(q)) = &self.what;
+        let (Payload::Request(q, _) | Payload::Response(q, _) | Payload::Lost(q)) = &self.payload;
         *q == p
     }
 }
@@ -498,38 +504,42 @@ fn home(node: usize) -> ParticipantId {
     ParticipantId(if node == 0 { 0 } else { 1 })
 }
 
-fn taking_part(p: ParticipantId, home: ParticipantId, work: Work) -> Participant {
-    let records = if p == home {
-        Records::Log
+fn participant_for(p: ParticipantId, home: ParticipantId, access: BranchAccess) -> Participant {
+    let decision_storage = if p == home {
+        DecisionStorage::Log
     } else if p == LEDGER {
-        Records::Ledger
+        DecisionStorage::Ledger
     } else {
-        Records::Nowhere
+        DecisionStorage::Unsupported
     };
-    Participant { id: p, work, prepares: p != LEDGER, records }
+    Participant { id: p, access, can_prepare: p != LEDGER, decision_storage }
 }
 
 /// Converts a response, or the loss of one, to an event for the requester.
-fn event(about: About, p: ParticipantId, reply: Option<Reply>) -> Option<Event> {
+fn event(context: RequestContext, p: ParticipantId, reply: Option<Reply>) -> Option<Event> {
     use commit::Input;
-    Some(match (about, reply) {
-        (About::Nothing, _) | (_, Some(Reply::Nothing)) => return None,
-        (About::Commit(id) | About::Log(id), Some(Reply::Did(input))) => Event::Commit(id, input),
-        (About::Commit(id), None) => Event::Commit(id, Input::Lost(p)),
-        (About::Log(id), Some(Reply::Recorded(decision))) => Event::Commit(id, Input::LogHas(decision.is_some())),
-        (About::Log(id), None) => Event::Commit(id, Input::LogLost),
-        (About::List(round), Some(Reply::Listed { in_doubt, recorded })) => {
+    Some(match (context, reply) {
+        (RequestContext::Nothing, _) | (_, Some(Reply::Nothing)) => return None,
+        (RequestContext::Commit(id) | RequestContext::Log(id), Some(Reply::Outcome(input))) => Event::Commit(id, input),
+        (RequestContext::Commit(id), None) => Event::Commit(id, Input::Lost(p)),
+        (RequestContext::Log(id), Some(Reply::Recorded(decision))) => {
+            Event::Commit(id, Input::LogQueried(decision.is_some()))
+        }
+        (RequestContext::Log(id), None) => Event::Commit(id, Input::LogLost),
+        (RequestContext::List(round), Some(Reply::Listed { in_doubt, recorded })) => {
             let active = BTreeSet::new();
             Event::Recovery(recovery::Input::Listed { participant: p, round, in_doubt, recorded, active })
         }
-        (About::List(round), None) => Event::Recovery(recovery::Input::ListFailed { participant: p, round }),
-        (About::Branch(gid), Some(Reply::Recorded(decision))) => {
-            Event::Recovery(recovery::Input::Told { gid, decision })
+        (RequestContext::List(round), None) => Event::Recovery(recovery::Input::ListFailed { participant: p, round }),
+        (RequestContext::Branch(gid), Some(Reply::Recorded(decision))) => {
+            Event::Recovery(recovery::Input::LedgerResult { gid, decision })
         }
-        (About::Branch(gid), Some(Reply::Did(_))) => Event::Recovery(recovery::Input::Finished(gid)),
-        (About::Branch(gid), None) => Event::Recovery(recovery::Input::Failed(gid)),
-        (About::Snapshot(reader, attempt), Some(Reply::Snapshot(seen))) => Event::Seen(reader, attempt, p, Some(seen)),
-        (About::Snapshot(reader, attempt), None) => Event::Seen(reader, attempt, p, None),
-        (about, Some(reply)) => panic!("{p} responded to {about:?} with {reply:?}"),
+        (RequestContext::Branch(gid), Some(Reply::Outcome(_))) => Event::Recovery(recovery::Input::Finished(gid)),
+        (RequestContext::Branch(gid), None) => Event::Recovery(recovery::Input::Failed(gid)),
+        (RequestContext::Snapshot(reader, attempt), Some(Reply::Snapshot(seen))) => {
+            Event::SnapshotTaken(reader, attempt, p, Some(seen))
+        }
+        (RequestContext::Snapshot(reader, attempt), None) => Event::SnapshotTaken(reader, attempt, p, None),
+        (context, Some(reply)) => panic!("{p} responded to {context:?} with {reply:?}"),
     })
 }

@@ -4,7 +4,7 @@ use super::site::Request;
 use atoll_model::{ClusterId, Error, NodeId, ParticipantId, Result};
 use atoll_protocol::commit::{self, Commit, Committed};
 use atoll_protocol::recovery::{self, Recovery};
-use atoll_protocol::snapshot::{self, ReaderId, Snapshots};
+use atoll_protocol::snapshot::{self, ReaderId, SnapshotCoordinator};
 use atoll_protocol::{Decision, Gid, Incarnation, Time, TransactionId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,22 +17,22 @@ pub(crate) enum Event {
     Recovery(recovery::Input),
     Snapshots(snapshot::Input),
     /// A site's snapshot for one attempt of a reader, or `None` if it could not be taken.
-    Seen(ReaderId, u32, ParticipantId, Option<BTreeSet<TransactionId>>),
+    SnapshotTaken(ReaderId, u32, ParticipantId, Option<BTreeSet<TransactionId>>),
 }
 
 /// An output of a node.
 #[derive(Debug)]
 pub(crate) enum Output {
     /// A request to a participant, with the context for routing its response or loss.
-    Send(ParticipantId, Request, About),
-    Answered(TransactionId, Result<Committed>),
-    Read(ReaderId, Reading),
+    Send(ParticipantId, Request, RequestContext),
+    Responded(TransactionId, Result<Committed>),
+    Read(ReaderId, ReadState),
     Failed(ReaderId, Error),
 }
 
 /// The context of a request, used to route its response.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum About {
+pub(crate) enum RequestContext {
     Nothing,
     Commit(TransactionId),
     Log(TransactionId),
@@ -43,10 +43,10 @@ pub(crate) enum About {
 
 /// A read over several sites.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Reading {
+pub(crate) struct ReadState {
     pub(crate) sites: BTreeSet<ParticipantId>,
     /// The transactions that were acknowledged before the read started.
-    pub(crate) known: BTreeSet<TransactionId>,
+    pub(crate) acknowledged: BTreeSet<TransactionId>,
     pub(crate) attempt: u32,
     pub(crate) seen: BTreeMap<ParticipantId, BTreeSet<TransactionId>>,
 }
@@ -58,9 +58,9 @@ pub(crate) struct Node {
     /// The embedded participant, which holds the log.
     pub(crate) home: ParticipantId,
     pub(crate) commits: BTreeMap<TransactionId, (Commit, BTreeSet<ParticipantId>)>,
-    pub(crate) readers: BTreeMap<ReaderId, Reading>,
+    pub(crate) readers: BTreeMap<ReaderId, ReadState>,
     pub(crate) recovery: Recovery,
-    snapshots: Snapshots,
+    snapshots: SnapshotCoordinator,
     sequence: u64,
     events: VecDeque<Event>,
     out: Vec<Output>,
@@ -76,7 +76,7 @@ impl Node {
     ) -> (Node, Vec<Output>) {
         let options = recovery::Options::new(CLUSTER, me);
         let (recovery, effects) = Recovery::begin(now, options, sites.iter().copied(), log);
-        let snapshots = Snapshots::new(snapshot::Options::default(), sites.iter().copied());
+        let snapshots = SnapshotCoordinator::new(snapshot::Options::default(), sites.iter().copied());
         let mut node = Node {
             me,
             home,
@@ -89,7 +89,7 @@ impl Node {
             out: vec![],
         };
         node.recovery_effects(effects);
-        let out = node.settle(now);
+        let out = node.process_events(now);
         (node, out)
     }
 
@@ -105,20 +105,20 @@ impl Node {
                 self.commits.insert(id, (machine, all));
                 self.commit_effects(id, effects);
             }
-            Err(refusal) => panic!("{id}: {refusal}"),
+            Err(error) => panic!("{id}: {error}"),
         }
-        self.settle(now)
+        self.process_events(now)
     }
 
-    pub(crate) fn read(&mut self, now: Time, id: ReaderId, reading: Reading) -> Vec<Output> {
+    pub(crate) fn read(&mut self, now: Time, id: ReaderId, reading: ReadState) -> Vec<Output> {
         let sites = reading.sites.iter().copied().collect();
         self.readers.insert(id, reading);
-        self.hear(now, Event::Snapshots(snapshot::Input::Read(id, sites)))
+        self.handle_event(now, Event::Snapshots(snapshot::Input::Read(id, sites)))
     }
 
-    pub(crate) fn hear(&mut self, now: Time, event: Event) -> Vec<Output> {
+    pub(crate) fn handle_event(&mut self, now: Time, event: Event) -> Vec<Output> {
         self.events.push_back(event);
-        self.settle(now)
+        self.process_events(now)
     }
 
     pub(crate) fn tick(&mut self, now: Time) -> Vec<Output> {
@@ -126,7 +126,7 @@ impl Node {
         self.events.extend(commits);
         self.events.push_back(Event::Recovery(recovery::Input::Tick));
         self.events.push_back(Event::Snapshots(snapshot::Input::Tick));
-        self.settle(now)
+        self.process_events(now)
     }
 
     pub(crate) fn wake_at(&self) -> Option<Time> {
@@ -134,7 +134,7 @@ impl Node {
         commits.chain(self.recovery.wake_at()).chain(self.snapshots.wake_at()).min()
     }
 
-    fn settle(&mut self, now: Time) -> Vec<Output> {
+    fn process_events(&mut self, now: Time) -> Vec<Output> {
         while let Some(event) = self.events.pop_front() {
             match event {
                 Event::Commit(id, input) => {
@@ -156,7 +156,7 @@ impl Node {
                     let effects = self.snapshots.step(now, input);
                     effects.into_iter().for_each(|effect| self.snapshot_effect(effect));
                 }
-                Event::Seen(reader, attempt, p, seen) => self.seen(reader, attempt, p, seen),
+                Event::SnapshotTaken(reader, attempt, p, seen) => self.on_snapshot(reader, attempt, p, seen),
             }
         }
         std::mem::take(&mut self.out)
@@ -180,8 +180,8 @@ impl Node {
                     with.unwrap_or_else(|| ledger(&decision)),
                     Request::Record { decision, with_branch: with.is_some() },
                 ),
-                Effect::AskLog(decision) => (ledger(&decision), Request::IsRecorded(id)),
-                Effect::Forget(decision) => (ledger(&decision), Request::Forget(id)),
+                Effect::QueryLog(decision) => (ledger(&decision), Request::IsRecorded(id)),
+                Effect::DeleteDecision(decision) => (ledger(&decision), Request::Forget(id)),
                 Effect::Enter(participants) => {
                     self.events.push_back(snapshots(snapshot::Input::Enter(id, participants)));
                     continue;
@@ -194,11 +194,11 @@ impl Node {
                     self.events.push_back(snapshots(snapshot::Input::Withdraw(id)));
                     continue;
                 }
-                Effect::Answer(answer) => {
-                    if answer.as_ref().is_ok_and(|committed| !committed.pending.is_empty()) {
+                Effect::Respond(response) => {
+                    if response.as_ref().is_ok_and(|committed| !committed.pending.is_empty()) {
                         self.events.push_back(snapshots(snapshot::Input::Overdue(id)));
                     }
-                    self.out.push(Output::Answered(id, answer));
+                    self.out.push(Output::Responded(id, response));
                     continue;
                 }
                 Effect::Sweep(p) => {
@@ -207,39 +207,43 @@ impl Node {
                 }
                 // This effect is only logged. In the simulation, a duplicated message can look like an external
                 // resolution.
-                Effect::FinishedElsewhere(_) => continue,
+                Effect::ResolvedExternally(_) => continue,
                 Effect::Done => {
-                    let hangups = all.iter().map(|p| Output::Send(*p, Request::Hangup(id), About::Nothing));
+                    let hangups = all.iter().map(|p| Output::Send(*p, Request::Hangup(id), RequestContext::Nothing));
                     self.out.extend(hangups);
                     self.commits.remove(&id);
                     continue;
                 }
             };
             let is_log = matches!(request, Request::Record { .. } | Request::IsRecorded(_));
-            self.out.push(Output::Send(to, request, if is_log { About::Log(id) } else { About::Commit(id) }));
+            self.out.push(Output::Send(
+                to,
+                request,
+                if is_log { RequestContext::Log(id) } else { RequestContext::Commit(id) },
+            ));
         }
     }
 
     fn recovery_effects(&mut self, effects: Vec<recovery::Effect>) {
         use recovery::Effect;
         for effect in effects {
-            let (to, request, about) = match effect {
-                Effect::List { participant, round } => (participant, Request::List, About::List(round)),
-                Effect::Ask(gid) => {
-                    (gid.ledger.unwrap_or(self.home), Request::IsRecorded(gid.transaction), About::Branch(gid))
+            let (to, request, context) = match effect {
+                Effect::List { participant, round } => (participant, Request::List, RequestContext::List(round)),
+                Effect::QueryLedger(gid) => {
+                    (gid.ledger.unwrap_or(self.home), Request::IsRecorded(gid.transaction), RequestContext::Branch(gid))
                 }
-                Effect::Commit(gid) => (gid.participant, Request::Commit(gid), About::Branch(gid)),
-                Effect::Abort(gid) => (gid.participant, Request::Abort(gid), About::Branch(gid)),
-                Effect::Forget(decision) => {
+                Effect::Commit(gid) => (gid.participant, Request::Commit(gid), RequestContext::Branch(gid)),
+                Effect::Abort(gid) => (gid.participant, Request::Abort(gid), RequestContext::Branch(gid)),
+                Effect::DeleteDecision(decision) => {
                     let to = decision.ledger.unwrap_or(self.home);
-                    (to, Request::Forget(decision.transaction), About::Nothing)
+                    (to, Request::Forget(decision.transaction), RequestContext::Nothing)
                 }
-                Effect::Settled(p) => {
-                    self.events.push_back(Event::Snapshots(snapshot::Input::Settled(p)));
+                Effect::Resolved(p) => {
+                    self.events.push_back(Event::Snapshots(snapshot::Input::Resolved(p)));
                     continue;
                 }
             };
-            self.out.push(Output::Send(to, request, about));
+            self.out.push(Output::Send(to, request, context));
         }
     }
 
@@ -251,8 +255,8 @@ impl Node {
                 let Some(reading) = self.readers.get_mut(&reader) else { return };
                 reading.attempt = attempt;
                 reading.seen.clear();
-                let about = About::Snapshot(reader, attempt);
-                self.out.extend(reading.sites.iter().map(|p| Output::Send(*p, Request::Snapshot, about)));
+                let context = RequestContext::Snapshot(reader, attempt);
+                self.out.extend(reading.sites.iter().map(|p| Output::Send(*p, Request::Snapshot, context)));
             }
             Effect::Use(reader) => {
                 self.out.extend(self.readers.remove(&reader).map(|reading| Output::Read(reader, reading)));
@@ -264,7 +268,7 @@ impl Node {
         }
     }
 
-    fn seen(&mut self, reader: ReaderId, attempt: u32, p: ParticipantId, seen: Option<BTreeSet<TransactionId>>) {
+    fn on_snapshot(&mut self, reader: ReaderId, attempt: u32, p: ParticipantId, seen: Option<BTreeSet<TransactionId>>) {
         let Some(reading) = self.readers.get_mut(&reader).filter(|reading| reading.attempt == attempt) else { return };
         let input = match seen {
             Some(seen) => {

@@ -69,7 +69,7 @@ impl fmt::Display for Request {
 pub(crate) enum Reply {
     Nothing,
     /// The result, as an input for the coordinator.
-    Did(Input),
+    Outcome(Input),
     Recorded(Option<Decision>),
     Listed {
         in_doubt: Vec<Gid>,
@@ -82,8 +82,8 @@ impl fmt::Display for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Reply::Nothing => write!(f, "-"),
-            Reply::Did(Input::Refused(..) | Input::LogRefused(_)) => write!(f, "refused"),
-            Reply::Did(input) => write!(f, "{input:?}"),
+            Reply::Outcome(Input::Rejected(..) | Input::LogRejected(_)) => write!(f, "refused"),
+            Reply::Outcome(input) => write!(f, "{input:?}"),
             Reply::Recorded(decision) => write!(f, "{}", if decision.is_some() { "yes" } else { "no, never" }),
             Reply::Listed { in_doubt, recorded } => {
                 in_doubt.iter().try_for_each(|gid| write!(f, "{gid} "))?;
@@ -96,12 +96,12 @@ impl fmt::Display for Reply {
 
 /// The way in which an engine handles a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Mood {
-    Obliging,
+pub(crate) enum EngineBehavior {
+    Normal,
     /// Rejects requests to prepare, end or record.
-    Refusing,
+    Rejecting,
     /// Looks up a branch only by its prepared name, as a different connection would.
-    Strange,
+    Reconnected,
 }
 
 /// The durable and the volatile state of a participant.
@@ -172,7 +172,7 @@ impl Site {
         }
     }
 
-    pub(crate) fn handle(&mut self, request: &Request, mood: Mood) -> Reply {
+    pub(crate) fn handle(&mut self, request: &Request, behavior: EngineBehavior) -> Reply {
         let p = self.id;
         if let Request::Commit(gid) | Request::Abort(gid) = request {
             self.foreign_finished += usize::from(self.foreign.contains(&gid.to_string()));
@@ -182,24 +182,26 @@ impl Site {
                 self.roll_back(*transaction);
                 Reply::Nothing
             }
-            Request::End(transaction) => Reply::Did(match (mood, self.active.remove(transaction)) {
-                (Mood::Refusing, _) | (_, None) => Input::Refused(p, refusal()),
+            Request::End(transaction) => Reply::Outcome(match (behavior, self.active.remove(transaction)) {
+                (EngineBehavior::Rejecting, _) | (_, None) => Input::Rejected(p, rejection()),
                 (_, Some(_)) => Input::Ended(p),
             }),
-            Request::Prepare(gid) => Reply::Did(self.prepare(*gid, mood)),
-            Request::CommitOnePhase(transaction) => Reply::Did(match (mood, self.active.contains_key(transaction)) {
-                (Mood::Obliging | Mood::Strange, true) => {
-                    self.active.remove(transaction);
-                    self.committed.insert(*transaction);
-                    Input::Committed(p)
-                }
-                (Mood::Refusing, true) => {
-                    self.roll_back(*transaction);
-                    Input::Refused(p, refusal())
-                }
-                (_, false) => Input::Refused(p, refusal()),
-            }),
-            Request::Record { decision, with_branch } => Reply::Did(self.record(decision, *with_branch, mood)),
+            Request::Prepare(gid) => Reply::Outcome(self.prepare(*gid, behavior)),
+            Request::CommitOnePhase(transaction) => {
+                Reply::Outcome(match (behavior, self.active.contains_key(transaction)) {
+                    (EngineBehavior::Normal | EngineBehavior::Reconnected, true) => {
+                        self.active.remove(transaction);
+                        self.committed.insert(*transaction);
+                        Input::Committed(p)
+                    }
+                    (EngineBehavior::Rejecting, true) => {
+                        self.roll_back(*transaction);
+                        Input::Rejected(p, rejection())
+                    }
+                    (_, false) => Input::Rejected(p, rejection()),
+                })
+            }
+            Request::Record { decision, with_branch } => Reply::Outcome(self.record(decision, *with_branch, behavior)),
             Request::IsRecorded(transaction) => {
                 Reply::Recorded(self.records.entry(*transaction).or_insert(None).clone())
             }
@@ -207,14 +209,14 @@ impl Site {
                 self.records.remove(transaction);
                 Reply::Nothing
             }
-            Request::Commit(gid) => Reply::Did(match self.prepared.remove(&gid.to_string()) {
+            Request::Commit(gid) => Reply::Outcome(match self.prepared.remove(&gid.to_string()) {
                 Some(transaction) => {
                     self.committed.insert(transaction);
                     Input::Committed(p)
                 }
                 None => Input::Missing(p),
             }),
-            Request::Abort(gid) => Reply::Did(self.abort(*gid, mood)),
+            Request::Abort(gid) => Reply::Outcome(self.abort(*gid, behavior)),
             Request::List => Reply::Listed {
                 // An adapter parses the names and omits those that are not Atoll's.
                 in_doubt: self.prepared.keys().chain(&self.foreign).filter_map(|name| name.parse().ok()).collect(),
@@ -224,11 +226,11 @@ impl Site {
         }
     }
 
-    fn prepare(&mut self, gid: Gid, mood: Mood) -> Input {
+    fn prepare(&mut self, gid: Gid, behavior: EngineBehavior) -> Input {
         if self.prepared.contains_key(&gid.to_string()) {
             return Input::Prepared(self.id);
         }
-        if mood == Mood::Refusing {
+        if behavior == EngineBehavior::Rejecting {
             self.roll_back(gid.transaction);
         }
         match self.active.remove(&gid.transaction) {
@@ -236,20 +238,20 @@ impl Site {
                 self.prepared.insert(gid.to_string(), gid.transaction);
                 Input::Prepared(self.id)
             }
-            None => Input::Refused(self.id, refusal()),
+            None => Input::Rejected(self.id, rejection()),
         }
     }
 
-    fn record(&mut self, decision: &Decision, with_branch: bool, mood: Mood) -> Input {
+    fn record(&mut self, decision: &Decision, with_branch: bool, behavior: EngineBehavior) -> Input {
         let id = decision.transaction;
         let possible = self.records.get(&id).is_none_or(Option::is_some)
             && (!with_branch || self.active.contains_key(&id))
-            && mood != Mood::Refusing;
+            && behavior != EngineBehavior::Rejecting;
         if !possible {
             if with_branch {
                 self.roll_back(id);
             }
-            return Input::LogRefused(refusal());
+            return Input::LogRejected(rejection());
         }
         if with_branch {
             self.active.remove(&id);
@@ -260,11 +262,11 @@ impl Site {
         Input::Logged
     }
 
-    fn abort(&mut self, gid: Gid, mood: Mood) -> Input {
+    fn abort(&mut self, gid: Gid, behavior: EngineBehavior) -> Input {
         if let Some(transaction) = self.prepared.remove(&gid.to_string()) {
             self.rolled_back.insert(transaction);
             Input::Aborted(self.id)
-        } else if mood != Mood::Strange && self.roll_back(gid.transaction) {
+        } else if behavior != EngineBehavior::Reconnected && self.roll_back(gid.transaction) {
             Input::Aborted(self.id)
         } else {
             Input::Missing(self.id)
@@ -272,6 +274,6 @@ impl Site {
     }
 }
 
-fn refusal() -> Error {
+fn rejection() -> Error {
     Error::new(ErrorKind::SerializationFailure, "rejected by the engine")
 }

@@ -7,7 +7,7 @@
 mod records;
 mod table;
 
-pub(crate) use records::{event, visible};
+pub(crate) use records::{decode_event, visible_columns};
 pub(crate) use table::BrokerTable;
 
 use atoll_model::{BrokerTopic, Catalog, CatalogCommand, Error, ErrorKind, RelationId, Result, Row, SiteEngine, Table};
@@ -19,9 +19,9 @@ use std::time::Duration;
 
 /// A handle to the process's brokers, caches and object stores, if it has any. Stored in the planner state.
 #[derive(Clone, Default)]
-pub(crate) struct Outside(pub(crate) Option<Arc<dyn Services>>);
+pub(crate) struct ExternalServices(pub(crate) Option<Arc<dyn Services>>);
 
-impl Outside {
+impl ExternalServices {
     /// Returns the services.
     ///
     /// # Errors
@@ -39,10 +39,12 @@ impl Outside {
         catalog: &'c Catalog,
         topic: RelationId,
     ) -> Result<(Arc<dyn Broker>, &'c BrokerTopic)> {
-        let found = catalog.at_broker(topic).and_then(|at| Some((catalog.service(&at.site)?, at)));
-        let (site, at) =
+        let found = catalog
+            .broker_topic(topic)
+            .and_then(|broker_topic| Some((catalog.service(&broker_topic.site)?, broker_topic)));
+        let (site, broker_topic) =
             found.ok_or_else(|| Error::new(ErrorKind::SerializationFailure, "topic was dropped concurrently"))?;
-        Ok((self.services()?.broker(site)?, at))
+        Ok((self.services()?.broker(site)?, broker_topic))
     }
 
     /// Prepares external services for `command`: checks that a new or altered site is usable, or creates a topic at its
@@ -65,11 +67,14 @@ impl Outside {
                     None => Ok(()),
                 }
             }
-            CatalogCommand::CreateTopic { broker: Some(at), retention, .. } => {
+            CatalogCommand::CreateTopic { broker: Some(broker_topic), retention, .. } => {
                 let site = catalog
-                    .service(&at.site)
+                    .service(&broker_topic.site)
                     .ok_or_else(|| Error::internal("broker site of topic is missing from the catalog"))?;
-                self.services()?.broker(site)?.create(&at.name, at.partitions, retention.map(Duration::from_secs)).await
+                self.services()?
+                    .broker(site)?
+                    .create(&broker_topic.name, broker_topic.partitions, retention.map(Duration::from_secs))
+                    .await
             }
             _ => Ok(()),
         }
@@ -79,25 +84,28 @@ impl Outside {
     ///
     /// # Errors
     /// Any error from the broker.
-    pub(crate) async fn send(&self, outgoing: Outgoing) -> Result<()> {
-        let Outgoing { catalog, topic, events } = outgoing;
-        let (broker, at) = self.broker(&catalog, topic.id)?;
-        let records = events.into_iter().map(|event| records::record(&topic, at, &event)).collect::<Result<_>>()?;
-        broker.send(&at.name, records).await
+    pub(crate) async fn send(&self, outgoing: OutgoingEvents) -> Result<()> {
+        let OutgoingEvents { catalog, topic, events } = outgoing;
+        let (broker, broker_topic) = self.broker(&catalog, topic.id)?;
+        let records = events
+            .into_iter()
+            .map(|event| records::encode_event(&topic, broker_topic, &event))
+            .collect::<Result<_>>()?;
+        broker.send(&broker_topic.name, records).await
     }
 }
 
 /// The events that a transaction sends to a broker on commit.
-pub(crate) struct Outgoing {
+pub(crate) struct OutgoingEvents {
     catalog: Arc<Catalog>,
     topic: Arc<Table>,
     events: Vec<Row>,
 }
 
-impl Outgoing {
+impl OutgoingEvents {
     /// Takes the events, if any, from a transaction that is about to commit. Fails with `NotSupported` if it has also
     /// made other changes.
-    pub(crate) fn of(txn: &dyn Transaction) -> Option<Result<Self>> {
+    pub(crate) fn take_from(txn: &dyn Transaction) -> Option<Result<Self>> {
         let (topic, events) = txn.take_outgoing()?;
         Some(if txn.has_writes() {
             let message =
@@ -106,7 +114,7 @@ impl Outgoing {
                 .detail("The topic is stored at a broker, which cannot commit atomically with row or schema changes.")
                 .hint("Store the topic at a site that is not a broker."))
         } else {
-            Ok(Outgoing { catalog: txn.catalog(), topic, events })
+            Ok(OutgoingEvents { catalog: txn.catalog(), topic, events })
         })
     }
 }

@@ -11,12 +11,12 @@ use atoll_model::{
 use atoll_ports::broker::{NewRecord, Record};
 
 /// Returns the columns of a topic that are not hidden.
-pub(crate) fn visible(topic: &Table) -> impl Iterator<Item = &Column> + Clone {
+pub(crate) fn visible_columns(topic: &Table) -> impl Iterator<Item = &Column> + Clone {
     topic.columns.iter().filter(|column| !column.hidden)
 }
 
 /// Encodes a row of the topic's table as a record.
-pub(super) fn record(topic: &Table, at: &BrokerTopic, row: &[Value]) -> Result<NewRecord> {
+pub(super) fn encode_event(topic: &Table, broker_topic: &BrokerTopic, row: &[Value]) -> Result<NewRecord> {
     let (mut fields, mut key) = (vec![], vec![]);
     for (column, value) in topic.columns.iter().zip(row).filter(|(column, value)| !column.hidden && !value.is_null()) {
         fields.push(format!(
@@ -24,7 +24,7 @@ pub(super) fn record(topic: &Table, at: &BrokerTopic, row: &[Value]) -> Result<N
             serde_json::Value::from(&*column.name),
             json_text(&column.ty, value, &Zone::UTC)?
         ));
-        if at.key.contains(&column.name) {
+        if broker_topic.key.contains(&column.name) {
             key.push(text::to_text(&column.ty, value));
         }
     }
@@ -35,30 +35,30 @@ pub(super) fn record(topic: &Table, at: &BrokerTopic, row: &[Value]) -> Result<N
 ///
 /// # Errors
 /// An error of class 22 or 23 if the record is not a valid event.
-pub(crate) fn event(topic: &Table, at: &BrokerTopic, record: &Record) -> Result<Row> {
+pub(crate) fn decode_event(topic: &Table, broker_topic: &BrokerTopic, record: &Record) -> Result<Row> {
     let Some(payload) = &record.value else { return Err(tombstone(record)) };
     let json = std::str::from_utf8(payload)
         .map_err(|_| Error::new(ErrorKind::InvalidEncoding, "record is not valid UTF-8"))?;
     let JsonParts::Members(fields) = json_parts(json.trim_start_matches('\u{feff}'))? else {
         return Err(Error::new(ErrorKind::InvalidText, "record is not a JSON object"));
     };
-    let mut row = vec![Value::Null; visible(topic).count()];
+    let mut row = vec![Value::Null; visible_columns(topic).count()];
     for (name, json) in fields {
-        match visible(topic).zip(&mut row).find(|(column, _)| column.name == name) {
-            Some((column, place)) => {
-                *place = value(&column.ty, json)
-                    .and_then(|value| carried(&column.ty, value))
+        match visible_columns(topic).zip(&mut row).find(|(column, _)| column.name == name) {
+            Some((column, slot)) => {
+                *slot = value(&column.ty, json)
+                    .and_then(|value| check_representable(&column.ty, value))
                     .map_err(|e| e.detail(format!("The invalid value is in field \"{name}\".")))?
             }
-            None if at.ignores_unknown_fields => {}
+            None if broker_topic.ignores_unknown_fields => {}
             None => {
                 let message = format!("topic \"{}\" has no column for the field {name:?}", topic.name);
                 return Err(Error::new(ErrorKind::InvalidText, message));
             }
         }
     }
-    for (column, value) in visible(topic).zip(&mut row).filter(|(_, value)| value.is_null()) {
-        *value = implied(at, column, record);
+    for (column, value) in visible_columns(topic).zip(&mut row).filter(|(_, value)| value.is_null()) {
+        *value = implicit_value(broker_topic, column, record);
         if column.not_null && value.is_null() {
             let message = format!("record has no value for non-null column \"{}\"", column.name);
             return Err(Error::new(ErrorKind::NotNullViolation, message));
@@ -80,16 +80,16 @@ fn tombstone(record: &Record) -> Error {
 }
 
 /// Returns the value of a column that the record's JSON omits.
-pub(super) fn implied(at: &BrokerTopic, column: &Column, record: &Record) -> Value {
+pub(super) fn implicit_value(broker_topic: &BrokerTopic, column: &Column, record: &Record) -> Value {
     match column.name.as_str() {
-        EVENT_ID => Value::Text(uuids::of_record(&at.name, record)),
+        EVENT_ID => Value::Text(uuids::of_record(&broker_topic.name, record)),
         EVENT_AT => Value::TimestampTz(record.time),
         _ => Value::Null,
     }
 }
 
 /// Rejects intervals that are valid as text but that the query engine cannot represent.
-fn carried(ty: &SqlType, value: Value) -> Result<Value> {
+fn check_representable(ty: &SqlType, value: Value) -> Result<Value> {
     if matches!(ty, SqlType::Interval | SqlType::Array(_)) {
         crate::rows::to_scalar(ty, &value)?;
     }
@@ -107,7 +107,7 @@ fn value(ty: &SqlType, json: &str) -> Result<Value> {
         },
         (_, Some(b'"')) if !json.contains('\\') => text::parse(ty, &json[1..json.len() - 1]),
         (_, Some(b'"' | b'n')) => match json_element_to_text(json)? {
-            Value::Text(alone) => text::parse(ty, &alone),
+            Value::Text(unescaped) => text::parse(ty, &unescaped),
             null => Ok(null),
         },
         _ => text::parse(ty, json),

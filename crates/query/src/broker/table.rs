@@ -3,7 +3,7 @@
 //! Invariant: every record yields one row. A record that is not a valid event has `event_id` and `event_at`, and NULL
 //! in all other columns.
 
-use super::{Outside, records};
+use super::{ExternalServices, records};
 use crate::read::external;
 use crate::rows;
 use async_trait::async_trait;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Timeout for receiving records that the broker has reported to exist.
-const PATIENCE: Duration = Duration::from_secs(15);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A broker topic, exposed as a table.
 #[derive(Clone)]
@@ -42,7 +42,7 @@ impl fmt::Debug for BrokerTable {
 
 impl BrokerTable {
     pub(crate) fn new(catalog: Arc<Catalog>, topic: Arc<Table>) -> Self {
-        let schema = rows::schema_of(records::visible(&topic).map(|column| (column.name.as_str(), &column.ty)));
+        let schema = rows::schema_of(records::visible_columns(&topic).map(|column| (column.name.as_str(), &column.ty)));
         BrokerTable { catalog, topic, schema }
     }
 }
@@ -75,46 +75,48 @@ impl PartitionStream for BrokerTable {
     }
 
     fn execute(&self, context: Arc<TaskContext>) -> SendableRecordBatchStream {
-        let outside = context.session_config().get_extension::<Outside>().unwrap_or_default();
-        let batches = Scan::begin(self.clone(), outside).map_ok(|scan| stream::try_unfold(scan, Scan::next));
+        let services = context.session_config().get_extension::<ExternalServices>().unwrap_or_default();
+        let batches = Scan::begin(self.clone(), services).map_ok(|scan| stream::try_unfold(scan, Scan::next));
         Box::pin(RecordBatchStreamAdapter::new(self.schema.clone(), batches.try_flatten_stream().map_err(external)))
     }
 }
 
 struct Scan {
     table: BrokerTable,
-    at: BrokerTopic,
+    broker_topic: BrokerTopic,
     reader: Box<dyn Reader>,
     /// The offsets that remain to be read in each partition.
-    left: Vec<Range<i64>>,
+    remaining: Vec<Range<i64>>,
 }
 
 impl Scan {
-    async fn begin(table: BrokerTable, outside: Arc<Outside>) -> Result<Scan> {
-        let (broker, at): (Arc<dyn Broker>, _) = outside.broker(&table.catalog, table.topic.id)?;
-        let left = broker.extents(&at.name).await?;
-        let reader = broker.read(&at.name, &left.iter().map(|extent| extent.start).collect::<Vec<_>>()).await?;
-        Ok(Scan { at: at.clone(), table, reader, left })
+    async fn begin(table: BrokerTable, services: Arc<ExternalServices>) -> Result<Scan> {
+        let (broker, broker_topic): (Arc<dyn Broker>, _) = services.broker(&table.catalog, table.topic.id)?;
+        let remaining = broker.extents(&broker_topic.name).await?;
+        let reader =
+            broker.read(&broker_topic.name, &remaining.iter().map(|extent| extent.start).collect::<Vec<_>>()).await?;
+        Ok(Scan { broker_topic: broker_topic.clone(), table, reader, remaining })
     }
 
     async fn next(mut self) -> Result<Option<(RecordBatch, Scan)>> {
-        let began = Instant::now();
-        while self.left.iter().any(|extent| !extent.is_empty()) {
+        let started = Instant::now();
+        while self.remaining.iter().any(|extent| !extent.is_empty()) {
             let fetched = self.reader.fetch().await?;
             let wanted =
-                fetched.records.iter().filter(|record| record.offset < self.left[record.partition as usize].end);
+                fetched.records.iter().filter(|record| record.offset < self.remaining[record.partition as usize].end);
             let events: Vec<Row> = wanted.map(|record| self.row(record)).collect();
-            for (extent, offset) in self.left.iter_mut().zip(fetched.offsets) {
+            for (extent, offset) in self.remaining.iter_mut().zip(fetched.offsets) {
                 extent.start = if fetched.caught_up { extent.end } else { offset };
             }
             if !events.is_empty() {
-                let types: Vec<SqlType> = records::visible(&self.table.topic).map(|column| column.ty.clone()).collect();
+                let types: Vec<SqlType> =
+                    records::visible_columns(&self.table.topic).map(|column| column.ty.clone()).collect();
                 return Ok(Some((rows::to_batch(&self.table.schema, &types, &events)?, self)));
             }
-            if began.elapsed() > PATIENCE {
+            if started.elapsed() > FETCH_TIMEOUT {
                 let message = format!(
                     "timed out waiting for site \"{}\" to send the remaining records of topic \"{}\"",
-                    self.at.site, self.at.name
+                    self.broker_topic.site, self.broker_topic.name
                 );
                 return Err(Error::new(ErrorKind::SiteUnavailable, message));
             }
@@ -124,7 +126,11 @@ impl Scan {
 
     fn row(&self, record: &Record) -> Row {
         let topic = &self.table.topic;
-        let bare = |_| records::visible(topic).map(|column| records::implied(&self.at, column, record)).collect();
-        records::event(topic, &self.at, record).unwrap_or_else(bare)
+        let bare = |_| {
+            records::visible_columns(topic)
+                .map(|column| records::implicit_value(&self.broker_topic, column, record))
+                .collect()
+        };
+        records::decode_event(topic, &self.broker_topic, record).unwrap_or_else(bare)
     }
 }

@@ -3,13 +3,13 @@
 //! Invariant: a constraint is added only after a query has verified that every row satisfies it, in the same
 //! transaction and under the table's exclusive lock.
 
-use super::constraint::{characteristics, check_name, foreign_key, index_columns, nulls};
+use super::constraint::{check_characteristics, check_name, check_nulls_distinct, foreign_key, index_columns};
 use super::create::constraint_name;
-use super::{Binder, Bound, Step, expression, quoted, relation_name};
+use super::{Binder, BoundDdl, DdlStep, expression, quoted, relation_name};
 use crate::syntax::fold;
 use atoll_model::{
-    BLOBS, CatalogCommand, Error, ErrorKind, NamedObject, NewForeignKey, NewIndex, Result, SqlType, Table, TableChange,
-    Value,
+    BLOBS_TABLE, CatalogCommand, Error, ErrorKind, NamedObject, NewForeignKey, NewIndex, Result, SqlType, Table,
+    TableChange, Value,
 };
 use datafusion::sql::sqlparser::ast::{
     AlterColumnOperation, AlterTable, AlterTableOperation, ColumnDef, ColumnOption, DropBehavior, Expr,
@@ -17,7 +17,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 impl Binder<'_> {
-    pub(super) fn alter_table(&self, alter: &AlterTable) -> Result<Bound> {
+    pub(super) fn alter_table(&self, alter: &AlterTable) -> Result<BoundDdl> {
         let name = relation_name(&alter.name)?;
         let sets_options = alter.operations.iter().all(|op| matches!(op, AlterTableOperation::SetOptionsParens { .. }));
         let table = match self.catalog.names.get(&name) {
@@ -29,7 +29,7 @@ impl Binder<'_> {
             }
             Some(_) => return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a table"))),
             None if alter.if_exists => {
-                return Ok(Bound::skipped(
+                return Ok(BoundDdl::skipped(
                     "ALTER TABLE",
                     "00000",
                     format!("relation \"{name}\" does not exist, skipping"),
@@ -37,14 +37,14 @@ impl Binder<'_> {
             }
             None => return Err(super::undefined_table(&name)),
         };
-        let mut bound = Bound::of("ALTER TABLE");
+        let mut bound = BoundDdl::empty("ALTER TABLE");
         for operation in &alter.operations {
             self.operation(table, operation, &mut bound)?;
         }
         Ok(bound)
     }
 
-    fn operation(&self, table: &Table, operation: &AlterTableOperation, bound: &mut Bound) -> Result<()> {
+    fn operation(&self, table: &Table, operation: &AlterTableOperation, bound: &mut BoundDdl) -> Result<()> {
         let change = |change: TableChange| CatalogCommand::AlterTable { table: table.name.clone(), change };
         match operation {
             AlterTableOperation::AddColumn { if_not_exists, column_def, column_position: None, .. } => {
@@ -97,11 +97,11 @@ impl Binder<'_> {
             }
             AlterTableOperation::DropConstraint { if_exists, name, .. } => {
                 let name = fold(name);
-                let known = table.checks.iter().any(|c| c.name == name)
+                let exists = table.checks.iter().any(|c| c.name == name)
                     || table.foreign_keys.iter().any(|k| k.name == name)
                     || table.indexes.iter().any(|i| i.constraint && i.name == name)
                     || table.primary_key.as_deref() == Some(&name);
-                if !known && *if_exists {
+                if !exists && *if_exists {
                     bound.notice(
                         "00000",
                         format!("constraint \"{name}\" of relation \"{}\" does not exist, skipping", table.name),
@@ -128,7 +128,7 @@ impl Binder<'_> {
         }
     }
 
-    fn add_column(&self, table: &Table, def: &ColumnDef, bound: &mut Bound) -> Result<()> {
+    fn add_column(&self, table: &Table, def: &ColumnDef, bound: &mut BoundDdl) -> Result<()> {
         let mut column = self.column(&table.name, def)?;
         let name = column.name.clone();
         if table.position_of(&name).is_some() {
@@ -142,9 +142,9 @@ impl Binder<'_> {
             _ => None,
         });
         if let Some(expr) = default {
-            if expression::volatile(self.state, expr) {
+            if expression::is_volatile(self.state, expr) {
                 bound.steps.push(
-                    self.is_empty(
+                    self.empty_table_check(
                         table,
                         Error::unsupported("cannot add a column with a volatile default to a non-empty table")
                             .hint("Add the column without a default, UPDATE the rows, then SET DEFAULT."),
@@ -155,11 +155,12 @@ impl Binder<'_> {
             }
         }
         if column.identity.is_some() {
-            bound.steps.push(
-                self.is_empty(table, Error::unsupported("cannot add a serial or identity column to a non-empty table")),
-            );
+            bound.steps.push(self.empty_table_check(
+                table,
+                Error::unsupported("cannot add a serial or identity column to a non-empty table"),
+            ));
         } else if column.not_null && column.missing == Value::Null {
-            bound.steps.push(self.is_empty(
+            bound.steps.push(self.empty_table_check(
                 table,
                 Error::new(
                     ErrorKind::NotNullViolation,
@@ -171,7 +172,7 @@ impl Binder<'_> {
             table: table.name.clone(),
             change: TableChange::AddColumn(column.clone()),
         });
-        let mut columns = visible(table);
+        let mut columns = visible_columns(table);
         columns.push((name.clone(), column.ty));
         for option in &def.options {
             let constraint = option.name.as_ref().map(fold);
@@ -181,7 +182,7 @@ impl Binder<'_> {
                         .hint("Add the column first, then add the primary key."));
                 }
                 ColumnOption::Unique(unique) => {
-                    nulls(unique.nulls_distinct)?;
+                    check_nulls_distinct(unique.nulls_distinct)?;
                     bound.apply(self.unique(table, constraint, vec![name.clone()]));
                 }
                 ColumnOption::Check(check) => self.add_table_check(table, &columns, constraint, &check.expr, bound)?,
@@ -197,7 +198,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    fn alter_column(&self, table: &Table, name: &str, op: &AlterColumnOperation, bound: &mut Bound) -> Result<()> {
+    fn alter_column(&self, table: &Table, name: &str, op: &AlterColumnOperation, bound: &mut BoundDdl) -> Result<()> {
         let at = table.position_of(name).filter(|at| !table.columns[*at].hidden).ok_or_else(|| {
             Error::new(
                 ErrorKind::UndefinedColumn,
@@ -207,8 +208,8 @@ impl Binder<'_> {
         let column = &table.columns[at];
         let change = match op {
             AlterColumnOperation::SetNotNull => {
-                bound.steps.push(Step::Check {
-                    of: vec![table.name.clone()],
+                bound.steps.push(DdlStep::Check {
+                    locked_tables: vec![table.name.clone()],
                     sql: format!("SELECT 1 FROM {} WHERE {} IS NULL LIMIT 1", quoted(&table.name), quoted(name)),
                     error: Error::new(
                         ErrorKind::NotNullViolation,
@@ -226,7 +227,10 @@ impl Binder<'_> {
                         format!("column \"{name}\" of relation \"{}\" is an identity column", table.name),
                     ));
                 }
-                TableChange::SetDefault { column: name.into(), default: Some(self.default(name, &column.ty, value)?) }
+                TableChange::SetDefault {
+                    column: name.into(),
+                    default: Some(self.validate_default(name, &column.ty, value)?),
+                }
             }
             AlterColumnOperation::DropDefault => TableChange::SetDefault { column: name.into(), default: None },
             AlterColumnOperation::SetDataType { .. } => {
@@ -242,19 +246,21 @@ impl Binder<'_> {
         Ok(())
     }
 
-    fn add_constraint(&self, table: &Table, constraint: &TableConstraint, bound: &mut Bound) -> Result<()> {
+    fn add_constraint(&self, table: &Table, constraint: &TableConstraint, bound: &mut BoundDdl) -> Result<()> {
         let name = constraint_name(constraint);
         match constraint {
-            TableConstraint::Check(check) => self.add_table_check(table, &visible(table), name, &check.expr, bound),
+            TableConstraint::Check(check) => {
+                self.add_table_check(table, &visible_columns(table), name, &check.expr, bound)
+            }
             TableConstraint::ForeignKey(key) => self.add_foreign_key(table, foreign_key(key)?, bound),
             TableConstraint::Unique(unique) => {
-                characteristics(unique.characteristics.as_ref())?;
-                nulls(unique.nulls_distinct)?;
+                check_characteristics(unique.characteristics.as_ref())?;
+                check_nulls_distinct(unique.nulls_distinct)?;
                 bound.apply(self.unique(table, name, index_columns(&unique.columns)?));
                 Ok(())
             }
             TableConstraint::PrimaryKey(key) => {
-                characteristics(key.characteristics.as_ref())?;
+                check_characteristics(key.characteristics.as_ref())?;
                 self.add_primary_key(table, name, index_columns(&key.columns)?, bound)
             }
             other => Err(Error::unsupported(format!("constraint {other} is not supported"))),
@@ -274,9 +280,9 @@ impl Binder<'_> {
         columns: &[(String, SqlType)],
         name: Option<String>,
         expr: &Expr,
-        bound: &mut Bound,
+        bound: &mut BoundDdl,
     ) -> Result<()> {
-        self.check(expr, columns)?;
+        self.validate_check(expr, columns)?;
         let taken = |n: &str| {
             table.checks.iter().any(|c| c.name == n)
                 || table.foreign_keys.iter().any(|k| k.name == n)
@@ -292,16 +298,16 @@ impl Binder<'_> {
             Some(name) => name,
             None => check_name(&table.name, expr, taken),
         };
-        bound.steps.push(rows_fulfil(&table.name, &name, &expr.to_string()));
+        bound.steps.push(validate_check_step(&table.name, &name, &expr.to_string()));
         let change = TableChange::AddCheck { name, expression: expr.to_string() };
         bound.apply(CatalogCommand::AlterTable { table: table.name.clone(), change });
         Ok(())
     }
 
-    fn add_foreign_key(&self, table: &Table, mut key: NewForeignKey, bound: &mut Bound) -> Result<()> {
+    fn add_foreign_key(&self, table: &Table, mut key: NewForeignKey, bound: &mut BoundDdl) -> Result<()> {
         let with_blobs;
         let mut catalog = self.catalog;
-        if key.parent == BLOBS && catalog.table(BLOBS).is_none() {
+        if key.parent == BLOBS_TABLE && catalog.table(BLOBS_TABLE).is_none() {
             bound.apply(CatalogCommand::CreateBlobs);
             with_blobs = catalog.apply(&CatalogCommand::CreateBlobs)?;
             catalog = &with_blobs;
@@ -330,8 +336,8 @@ impl Binder<'_> {
             .zip(&key.parent_columns)
             .map(|(c, p)| format!("p.{} = c.{}", quoted(p), quoted(c)))
             .collect();
-        bound.steps.push(Step::Check {
-            of: vec![table.name.clone(), parent.name.clone()],
+        bound.steps.push(DdlStep::Check {
+            locked_tables: vec![table.name.clone(), parent.name.clone()],
             sql: format!(
                 "SELECT 1 FROM {} AS c WHERE {} AND NOT EXISTS (SELECT 1 FROM {} AS p WHERE {}) LIMIT 1",
                 quoted(&table.name),
@@ -350,9 +356,9 @@ impl Binder<'_> {
         Ok(())
     }
 
-    fn is_empty(&self, table: &Table, error: Error) -> Step {
-        Step::Check {
-            of: vec![table.name.clone()],
+    fn empty_table_check(&self, table: &Table, error: Error) -> DdlStep {
+        DdlStep::Check {
+            locked_tables: vec![table.name.clone()],
             sql: format!("SELECT 1 FROM {} LIMIT 1", quoted(&table.name)),
             error: error.table(table.name.clone()),
         }
@@ -360,9 +366,9 @@ impl Binder<'_> {
 }
 
 /// Returns a step that verifies that all rows of a table satisfy a CHECK constraint.
-pub(super) fn rows_fulfil(table: &str, name: &str, expression: &str) -> Step {
-    Step::Check {
-        of: vec![table.to_owned()],
+pub(super) fn validate_check_step(table: &str, name: &str, expression: &str) -> DdlStep {
+    DdlStep::Check {
+        locked_tables: vec![table.to_owned()],
         sql: format!("SELECT 1 FROM {} WHERE NOT ({expression}) LIMIT 1", quoted(table)),
         error: Error::new(
             ErrorKind::CheckViolation,
@@ -373,7 +379,7 @@ pub(super) fn rows_fulfil(table: &str, name: &str, expression: &str) -> Step {
     }
 }
 
-fn visible(table: &Table) -> Vec<(String, SqlType)> {
+fn visible_columns(table: &Table) -> Vec<(String, SqlType)> {
     table.columns.iter().filter(|c| !c.hidden).map(|c| (c.name.clone(), c.ty.clone())).collect()
 }
 
@@ -383,13 +389,13 @@ fn first_words(text: &str) -> String {
 
 /// Converts `SET (option = value)` to a table change.
 fn set_option(option: &SqlOption, catalog: &atoll_model::Catalog) -> Result<TableChange> {
-    let refused = |name: &str| {
+    let unsupported = |name: &str| {
         Err(Error::unsupported(format!("ALTER TABLE … SET ({name} = …) is not supported")).hint(
             "Valid options are on_replica_down, auto_split, cache_ttl, write_quorum, read_quorum, sloppy_quorum and \
 topology.",
         ))
     };
-    let SqlOption::KeyValue { key, value } = option else { return refused(&option.to_string()) };
+    let SqlOption::KeyValue { key, value } = option else { return unsupported(&option.to_string()) };
     let name = fold(key);
     let value = match value {
         Expr::Value(value) => value.clone().into_string().or_else(|| Some(value.to_string())),
@@ -399,11 +405,11 @@ topology.",
     let value = value.unwrap_or_default();
     match name.as_str() {
         "on_replica_down" => super::options::on_replica_down(&value).map(TableChange::SetOnReplicaDown),
-        "auto_split" => super::options::truth(&name, &value).map(TableChange::SetAutoSplit),
+        "auto_split" => super::options::boolean(&name, &value).map(TableChange::SetAutoSplit),
         "cache_ttl" => super::options::period(&name, &value).map(TableChange::SetCacheTtl),
         name if super::leaderless::OPTIONS.contains(&name) => {
             super::leaderless::change(name, &value, catalog).map(TableChange::SetLeaderless)
         }
-        _ => refused(&name),
+        _ => unsupported(&name),
     }
 }

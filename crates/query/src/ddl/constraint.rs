@@ -3,11 +3,11 @@
 //! Invariant: every accepted constraint is enforced. Modifiers that Atoll cannot honor, such as NOT ENFORCED, MATCH
 //! FULL or a deferred unique constraint, are rejected.
 
-use super::create::{constraint_name, named};
+use super::create::{constraint_name, find_key_column};
 use super::{Binder, expression, relation_name};
 use crate::syntax::fold;
 use atoll_model::{
-    BLOBS, Deferral, Error, ErrorKind, NewForeignKey, NewIndex, NewTable, ReferentialAction, Result, SqlType,
+    BLOBS_TABLE, Deferral, Error, ErrorKind, NewForeignKey, NewIndex, NewTable, ReferentialAction, Result, SqlType,
 };
 use datafusion::sql::sqlparser::ast::{
     self, ColumnOption, ColumnOptionDef, ConstraintCharacteristics, ConstraintReferenceMatchKind, ForeignKeyConstraint,
@@ -20,12 +20,12 @@ impl Binder<'_> {
         let name = def.name.as_ref().map(fold);
         match &def.option {
             ColumnOption::PrimaryKey(key) => {
-                characteristics(key.characteristics.as_ref())?;
+                check_characteristics(key.characteristics.as_ref())?;
                 set_primary_key(table, name, vec![column.to_string()])
             }
             ColumnOption::Unique(unique) => {
-                characteristics(unique.characteristics.as_ref())?;
-                nulls(unique.nulls_distinct)?;
+                check_characteristics(unique.characteristics.as_ref())?;
+                check_nulls_distinct(unique.nulls_distinct)?;
                 table.uniques.push(NewIndex {
                     name,
                     columns: vec![column.to_string()],
@@ -36,10 +36,10 @@ impl Binder<'_> {
             }
             ColumnOption::Check(check) => self.add_check(table, name, &check.expr, check.enforced),
             ColumnOption::ForeignKey(key) => {
-                let mut made = foreign_key(key)?;
-                made.name = name.or(made.name);
-                made.columns = vec![column.to_string()];
-                table.foreign_keys.push(made);
+                let mut new_key = foreign_key(key)?;
+                new_key.name = name.or(new_key.name);
+                new_key.columns = vec![column.to_string()];
+                table.foreign_keys.push(new_key);
                 Ok(())
             }
             _ => Ok(()),
@@ -51,22 +51,22 @@ impl Binder<'_> {
         let name = constraint_name(constraint);
         match constraint {
             TableConstraint::PrimaryKey(key) => {
-                characteristics(key.characteristics.as_ref())?;
+                check_characteristics(key.characteristics.as_ref())?;
                 set_primary_key(table, name, index_columns(&key.columns)?)
             }
             TableConstraint::Unique(unique) => {
-                characteristics(unique.characteristics.as_ref())?;
-                nulls(unique.nulls_distinct)?;
+                check_characteristics(unique.characteristics.as_ref())?;
+                check_nulls_distinct(unique.nulls_distinct)?;
                 let columns = index_columns(&unique.columns)?;
                 for column in &columns {
-                    named(&mut table.columns, column)?;
+                    find_key_column(&mut table.columns, column)?;
                 }
                 table.uniques.push(NewIndex { name, columns, unique: true, constraint: true });
                 Ok(())
             }
             TableConstraint::ForeignKey(key) => {
-                let made = foreign_key(key)?;
-                for column in &made.columns {
+                let new_key = foreign_key(key)?;
+                for column in &new_key.columns {
                     if !table.columns.iter().any(|c| c.name == *column) {
                         return Err(Error::new(
                             ErrorKind::UndefinedColumn,
@@ -74,7 +74,7 @@ impl Binder<'_> {
                         ));
                     }
                 }
-                table.foreign_keys.push(made);
+                table.foreign_keys.push(new_key);
                 Ok(())
             }
             TableConstraint::Check(check) => self.add_check(table, name, &check.expr, check.enforced),
@@ -93,7 +93,7 @@ impl Binder<'_> {
             return Err(Error::unsupported("NOT ENFORCED constraints are not supported"));
         }
         let columns: Vec<(String, SqlType)> = table.columns.iter().map(|c| (c.name.clone(), c.ty.clone())).collect();
-        self.check(expr, &columns)?;
+        self.validate_check(expr, &columns)?;
         let taken: Vec<&str> = table.checks.iter().map(|(n, _)| n.as_str()).collect();
         let name = match name {
             Some(name) if taken.contains(&name.as_str()) => {
@@ -133,7 +133,7 @@ fn set_primary_key(table: &mut NewTable, name: Option<String>, columns: Vec<Stri
                 format!("column \"{column}\" appears twice in primary key constraint"),
             ));
         }
-        named(&mut table.columns, column)?;
+        find_key_column(&mut table.columns, column)?;
     }
     table.primary_key = Some((name, columns));
     Ok(())
@@ -167,7 +167,7 @@ pub(super) fn index_columns(columns: &[IndexColumn]) -> Result<Vec<String>> {
 /// Resolves the referenced table of a foreign key. The blobs table is the only system table that can be referenced.
 fn parent_name(name: &ObjectName) -> Result<String> {
     let parts: Vec<String> = name.0.iter().filter_map(|part| part.as_ident()).map(fold).collect();
-    if parts.join(".") == BLOBS { Ok(BLOBS.to_owned()) } else { relation_name(name) }
+    if parts.join(".") == BLOBS_TABLE { Ok(BLOBS_TABLE.to_owned()) } else { relation_name(name) }
 }
 
 /// Binds a foreign key. For a column's REFERENCES clause, the list of referencing columns is empty.
@@ -221,7 +221,7 @@ fn deferral(given: Option<&ConstraintCharacteristics>) -> Result<Deferral> {
 
 /// Validates the deferral options of a primary key or unique constraint. These are checked after each statement, which
 /// also satisfies plain DEFERRABLE.
-pub(super) fn characteristics(given: Option<&ConstraintCharacteristics>) -> Result<()> {
+pub(super) fn check_characteristics(given: Option<&ConstraintCharacteristics>) -> Result<()> {
     match deferral(given)? {
         Deferral::Deferred => {
             Err(Error::unsupported("INITIALLY DEFERRED is not supported for primary key and unique constraints")
@@ -231,7 +231,7 @@ pub(super) fn characteristics(given: Option<&ConstraintCharacteristics>) -> Resu
     }
 }
 
-pub(super) fn nulls(option: NullsDistinctOption) -> Result<()> {
+pub(super) fn check_nulls_distinct(option: NullsDistinctOption) -> Result<()> {
     match option {
         NullsDistinctOption::NotDistinct => Err(Error::unsupported("NULLS NOT DISTINCT is not supported")),
         _ => Ok(()),

@@ -4,12 +4,14 @@
 //! [`atoll_model::Catalog::apply`] adds only IDs and fragments.
 
 use super::kinds::{self, Periods};
-use super::{Binder, Bound, Step, fragment, options, parameters, relation_name, sequence, types, undefined_table};
+use super::{
+    Binder, BoundDdl, DdlStep, fragment, options, parameters, relation_name, sequence, types, undefined_table,
+};
 use crate::pg::parse::{CreateTable, Like};
 use crate::pg::rewrite::names::shown;
 use crate::syntax::fold;
 use atoll_model::{
-    BLOBS, CatalogCommand, Error, ErrorKind, Generated, NewColumn, NewFragmentation, NewIndex, NewTable, Result,
+    BLOBS_TABLE, CatalogCommand, Error, ErrorKind, Generated, NewColumn, NewFragmentation, NewIndex, NewTable, Result,
     SYSTEM_SCHEMA, SqlType, Table, Value,
 };
 use datafusion::arrow::datatypes::Schema;
@@ -67,14 +69,14 @@ impl Binder<'_> {
     ///
     /// # Errors
     /// Fails if the definition is invalid.
-    pub fn create_table(&self, create: &CreateTable, columns: Option<Vec<NewColumn>>) -> Result<Bound> {
+    pub fn create_table(&self, create: &CreateTable, columns: Option<Vec<NewColumn>>) -> Result<BoundDdl> {
         if create.temporary {
             return Err(Error::unsupported("temporary tables are not supported")
                 .hint("Use a regular table with a unique name and drop it afterwards, or use a CTE (WITH …)."));
         }
         if create.if_not_exists && self.catalog.names.contains_key(&create.name) {
-            return Ok(Bound::skipped(
-                kinds::name_of(create),
+            return Ok(BoundDdl::skipped(
+                kinds::command_tag(create),
                 "42P07",
                 format!("relation \"{}\" already exists, skipping", create.name),
             ));
@@ -101,7 +103,7 @@ impl Binder<'_> {
         }
         if let Some((_, key)) = &table.primary_key {
             for name in key.clone() {
-                let column = named(&mut table.columns, &name)?;
+                let column = find_key_column(&mut table.columns, &name)?;
                 column.not_null = true;
             }
         }
@@ -114,10 +116,10 @@ impl Binder<'_> {
         if let Some(adopted) = &create.adopted {
             return adopt(table, adopted.clone(), create.query.is_some());
         }
-        let refers_to_blobs = table.foreign_keys.iter().any(|key| key.parent == BLOBS);
+        let refers_to_blobs = table.foreign_keys.iter().any(|key| key.parent == BLOBS_TABLE);
         let mut bound = self.create_kind(create, table, &periods)?;
         if refers_to_blobs {
-            bound.steps.insert(0, Step::Apply(CatalogCommand::CreateBlobs));
+            bound.steps.insert(0, DdlStep::Apply(CatalogCommand::CreateBlobs));
         }
         Ok(bound)
     }
@@ -159,7 +161,7 @@ impl Binder<'_> {
                     }
                     column.default = match expr {
                         ast::Expr::Value(v) if v.value == ast::Value::Null => None,
-                        expr => Some(self.default(&column.name, &column.ty, expr)?),
+                        expr => Some(self.validate_default(&column.name, &column.ty, expr)?),
                     };
                 }
                 ColumnOption::Generated { generated_as, sequence_options, generation_expr: None, .. } => {
@@ -196,7 +198,7 @@ impl Binder<'_> {
                 other => return Err(Error::unsupported(format!("column option {other} is not supported"))),
             }
         }
-        super::leaderless::complete(&mut column);
+        super::leaderless::apply_merge_defaults(&mut column);
         if nullable && column.not_null {
             return Err(Error::new(
                 ErrorKind::Syntax,
@@ -209,13 +211,13 @@ impl Binder<'_> {
     fn like(&self, table: &mut NewTable, like: &Like) -> Result<()> {
         let source = self.catalog.table(&like.table).ok_or_else(|| undefined_table(&like.table))?;
         for column in source.columns.iter().filter(|c| !c.hidden) {
-            let mut made = plain_column(column.name.clone(), column.ty.clone());
-            made.not_null = column.not_null;
-            made.merge = source.leaderless().and_then(|options| options.merge_of(column.id));
+            let mut new_column = plain_column(column.name.clone(), column.ty.clone());
+            new_column.not_null = column.not_null;
+            new_column.merge = source.leaderless().and_then(|options| options.merge_of(column.id));
             if like.defaults {
-                made.default = column.default.clone();
+                new_column.default = column.default.clone();
             }
-            add_column(&mut table.columns, made)?;
+            add_column(&mut table.columns, new_column)?;
         }
         if like.constraints {
             table.checks.extend(source.checks.iter().map(|c| (c.name.clone(), c.expression.clone())));
@@ -235,7 +237,7 @@ impl Binder<'_> {
     }
 
     /// Binds CREATE VIEW.
-    pub(super) fn create_view(&self, create: &ast::CreateView) -> Result<Bound> {
+    pub(super) fn create_view(&self, create: &ast::CreateView) -> Result<BoundDdl> {
         let name = relation_name(&create.name)?;
         if create.materialized {
             return Err(Error::unsupported("this form of CREATE MATERIALIZED VIEW is not supported"));
@@ -244,13 +246,17 @@ impl Binder<'_> {
             return Err(Error::unsupported("temporary views are not supported"));
         }
         if create.if_not_exists && self.catalog.names.contains_key(&name) {
-            return Ok(Bound::skipped("CREATE VIEW", "42P07", format!("relation \"{name}\" already exists, skipping")));
+            return Ok(BoundDdl::skipped(
+                "CREATE VIEW",
+                "42P07",
+                format!("relation \"{name}\" already exists, skipping"),
+            ));
         }
         let mut ctes: Vec<String> = vec![];
         collect_ctes(&create.query, &mut ctes);
         let mut depends_on = vec![];
         self.relations_read(&*create.query, &ctes, &mut depends_on);
-        let mut bound = Bound::one(
+        let mut bound = BoundDdl::single(
             "CREATE VIEW",
             CatalogCommand::CreateView {
                 name,
@@ -260,7 +266,7 @@ impl Binder<'_> {
                 replace: create.or_replace,
             },
         );
-        parameters::of_view(&create.options, &mut bound)?;
+        parameters::check_view_options(&create.options, &mut bound)?;
         Ok(bound)
     }
 
@@ -272,10 +278,10 @@ impl Binder<'_> {
                 [ObjectNamePart::Identifier(schema), _] => fold(schema),
                 _ => "public".into(),
             };
-            let kept = if schema == "atoll" { SYSTEM_SCHEMA } else { "" };
+            let prefix = if schema == "atoll" { SYSTEM_SCHEMA } else { "" };
             let is_stored = schema == "public" || schema == "atoll";
             if let Some(ObjectNamePart::Identifier(last)) = relation.0.last() {
-                let last = format!("{kept}{}", fold(last));
+                let last = format!("{prefix}{}", fold(last));
                 let cte = relation.0.len() == 1 && ctes.contains(&last);
                 if is_stored && !cte && self.catalog.names.contains_key(&last) && !found.contains(&last) {
                     found.push(last);
@@ -286,19 +292,20 @@ impl Binder<'_> {
 }
 
 /// Binds the adoption of a table that already exists at its site, as a single fragment.
-fn adopt(mut table: NewTable, adopted: String, filled: bool) -> Result<Bound> {
-    let refuse = |why: &str| Err(Error::new(ErrorKind::InvalidTableDefinition, why.to_owned()));
-    if filled {
-        return refuse("cannot create an adopted table from a query");
+fn adopt(mut table: NewTable, adopted: String, has_query: bool) -> Result<BoundDdl> {
+    let reject = |message: &str| Err(Error::new(ErrorKind::InvalidTableDefinition, message.to_owned()));
+    if has_query {
+        return reject("cannot create an adopted table from a query");
     }
     if table.fragments.is_some() || table.replicas != 1 {
-        return refuse("adopted table must have exactly one fragment and one replica");
+        return reject("adopted table must have exactly one fragment and one replica");
     }
     if table.fragmentation == NewFragmentation::Default {
         table.fragmentation = NewFragmentation::Copies;
     }
-    let mut bound = Bound::of("CREATE TABLE");
-    let checks = fragment::checks(&table.name, table.checks.iter().map(|(name, sql)| (name.as_str(), sql.as_str())));
+    let mut bound = BoundDdl::empty("CREATE TABLE");
+    let checks =
+        fragment::adoption_checks(&table.name, table.checks.iter().map(|(name, sql)| (name.as_str(), sql.as_str())));
     table.adopted = Some(adopted);
     bound.apply(CatalogCommand::CreateTable(Box::new(table)));
     bound.steps.extend(checks);
@@ -318,7 +325,7 @@ pub(super) fn column_names(table: &Table, ids: &[atoll_model::ColumnId]) -> Vec<
     ids.iter().filter_map(|id| table.position(*id)).map(|p| table.columns[p].name.clone()).collect()
 }
 
-pub(super) fn named<'c>(columns: &'c mut [NewColumn], name: &str) -> Result<&'c mut NewColumn> {
+pub(super) fn find_key_column<'c>(columns: &'c mut [NewColumn], name: &str) -> Result<&'c mut NewColumn> {
     columns
         .iter_mut()
         .find(|c| c.name == name)

@@ -3,7 +3,7 @@
 //! Invariant: IF EXISTS suppresses only the error for a missing object. A name that refers to another kind of object is
 //! rejected with 42809.
 
-use super::{Binder, Bound, relation_name};
+use super::{Binder, BoundDdl, relation_name};
 use crate::syntax::fold;
 use atoll_model::{CatalogCommand, Error, ErrorKind, NamedObject, Result, TableChange};
 use datafusion::sql::sqlparser::ast::{
@@ -11,8 +11,14 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 impl Binder<'_> {
-    pub(super) fn drop(&self, kind: ObjectType, if_exists: bool, names: &[ObjectName], cascade: bool) -> Result<Bound> {
-        let (tag, what) = match kind {
+    pub(super) fn drop(
+        &self,
+        kind: ObjectType,
+        if_exists: bool,
+        names: &[ObjectName],
+        cascade: bool,
+    ) -> Result<BoundDdl> {
+        let (tag, kind_name) = match kind {
             ObjectType::Table => ("DROP TABLE", "table"),
             ObjectType::View => ("DROP VIEW", "view"),
             ObjectType::Index => ("DROP INDEX", "index"),
@@ -20,23 +26,23 @@ impl Binder<'_> {
             ObjectType::MaterializedView => ("DROP MATERIALIZED VIEW", "materialized view"),
             ObjectType::Schema | ObjectType::Database | ObjectType::Type if if_exists => {
                 // User-defined objects of these kinds cannot exist, so there is nothing to drop.
-                let (tag, what) = match kind {
+                let (tag, kind_name) = match kind {
                     ObjectType::Schema => ("DROP SCHEMA", "schema"),
                     ObjectType::Database => ("DROP DATABASE", "database"),
                     _ => ("DROP TYPE", "type"),
                 };
-                let mut bound = Bound::of(tag);
+                let mut bound = BoundDdl::empty(tag);
                 for name in names {
                     if matches!(name.to_string().as_str(), "public" | "pg_catalog" | "information_schema" | "atoll") {
-                        return Err(Error::unsupported(format!("cannot drop {what} {name}")));
+                        return Err(Error::unsupported(format!("cannot drop {kind_name} {name}")));
                     }
-                    bound.notice("00000", format!("{what} \"{name}\" does not exist, skipping"));
+                    bound.notice("00000", format!("{kind_name} \"{name}\" does not exist, skipping"));
                 }
                 return Ok(bound);
             }
             other => return Err(Error::unsupported(format!("DROP {other} is not supported"))),
         };
-        let mut bound = Bound::of(tag);
+        let mut bound = BoundDdl::empty(tag);
         let mut seen: Vec<String> = vec![];
         for name in names {
             let name = relation_name(name)?;
@@ -72,18 +78,24 @@ impl Binder<'_> {
                 (_, Some(_)) => {
                     return Err(Error::new(
                         ErrorKind::WrongObjectType,
-                        format!("\"{name}\" is not a {what}").replace("a index", "an index"),
+                        format!("\"{name}\" is not a {kind_name}").replace("a index", "an index"),
                     ));
                 }
                 (_, None) if if_exists => {
-                    bound.notice("00000", format!("{what} \"{name}\" does not exist, skipping"));
+                    bound.notice("00000", format!("{kind_name} \"{name}\" does not exist, skipping"));
                     continue;
                 }
                 (ObjectType::Index, None) => {
-                    return Err(Error::new(ErrorKind::UndefinedObject, format!("{what} \"{name}\" does not exist")));
+                    return Err(Error::new(
+                        ErrorKind::UndefinedObject,
+                        format!("{kind_name} \"{name}\" does not exist"),
+                    ));
                 }
                 (_, None) => {
-                    return Err(Error::new(ErrorKind::UndefinedTable, format!("{what} \"{name}\" does not exist")));
+                    return Err(Error::new(
+                        ErrorKind::UndefinedTable,
+                        format!("{kind_name} \"{name}\" does not exist"),
+                    ));
                 }
             };
             bound.apply(command);
@@ -91,42 +103,42 @@ impl Binder<'_> {
         // Drop children before parents, so that tables that reference each other can be dropped together.
         if kind == ObjectType::Table {
             bound.steps.sort_by_key(|step| match step {
-                super::Step::Apply(CatalogCommand::DropTable { name, .. }) => self.ancestors(name),
+                super::DdlStep::Apply(CatalogCommand::DropTable { name, .. }) => self.ancestor_depth(name),
                 _ => usize::MAX,
             });
             bound.steps.reverse();
-            self.untie(&mut bound);
+            self.break_foreign_key_cycles(&mut bound);
         }
         Ok(bound)
     }
 
     /// Breaks foreign key cycles among the dropped tables by dropping those constraints first.
-    fn untie(&self, bound: &mut Bound) {
+    fn break_foreign_key_cycles(&self, bound: &mut BoundDdl) {
         let dropped: Vec<_> = bound
             .steps
             .iter()
             .filter_map(|step| match step {
-                super::Step::Apply(CatalogCommand::DropTable { name, .. }) => self.catalog.table(name),
+                super::DdlStep::Apply(CatalogCommand::DropTable { name, .. }) => self.catalog.table(name),
                 _ => None,
             })
             .collect();
-        let mut untied = vec![];
+        let mut constraint_drops = vec![];
         for (at, child) in dropped.iter().enumerate() {
             // A foreign key blocks the drop if its parent is dropped before the child.
             for key in &child.foreign_keys {
                 if dropped[..at].iter().any(|parent| parent.id == key.parent) {
-                    untied.push(super::Step::Apply(CatalogCommand::AlterTable {
+                    constraint_drops.push(super::DdlStep::Apply(CatalogCommand::AlterTable {
                         table: child.name.clone(),
                         change: TableChange::DropConstraint { name: key.name.clone() },
                     }));
                 }
             }
         }
-        bound.steps.splice(..0, untied);
+        bound.steps.splice(..0, constraint_drops);
     }
 
     /// Returns the length of the longest chain of parent tables above a table.
-    fn ancestors(&self, name: &str) -> usize {
+    fn ancestor_depth(&self, name: &str) -> usize {
         let mut level = vec![name.to_string()];
         let mut depth = 0;
         while !level.is_empty() && depth <= self.catalog.tables.len() {
@@ -153,7 +165,7 @@ impl Binder<'_> {
         depth
     }
 
-    pub(super) fn truncate(&self, truncate: &Truncate) -> Result<Bound> {
+    pub(super) fn truncate(&self, truncate: &Truncate) -> Result<BoundDdl> {
         let mut tables: Vec<String> = vec![];
         for target in &truncate.table_names {
             let name = relation_name(&target.name)?;
@@ -193,7 +205,7 @@ impl Binder<'_> {
             at += 1;
         }
         let restart_identity = matches!(truncate.identity, Some(TruncateIdentityOption::Restart));
-        Ok(Bound::one("TRUNCATE TABLE", CatalogCommand::Truncate { tables, restart_identity }))
+        Ok(BoundDdl::single("TRUNCATE TABLE", CatalogCommand::Truncate { tables, restart_identity }))
     }
 }
 

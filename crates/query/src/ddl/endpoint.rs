@@ -1,17 +1,17 @@
 //! Binds CREATE ENDPOINT and DROP ENDPOINT.
 
-use super::{Binder, Bound, create};
+use super::{Binder, BoundDdl, create};
 use crate::pg::parse::{self, CreateEndpoint, Statement};
 use atoll_model::{CatalogCommand, Result};
 use datafusion::sql::sqlparser::ast::Statement as Ast;
 
 impl Binder<'_> {
     /// Binds CREATE ENDPOINT. The caller validates the endpoint's statements before applying the result.
-    pub(super) fn create_endpoint(&self, new: &CreateEndpoint) -> Result<Bound> {
+    pub(super) fn create_endpoint(&self, new: &CreateEndpoint) -> Result<BoundDdl> {
         let definition = Box::new(new.definition()?);
         let depends_on = self.relations_named(definition.statements.iter().map(|statement| statement.sql.as_str()))?;
         let replace = new.replace;
-        Ok(Bound::one("CREATE ENDPOINT", CatalogCommand::CreateEndpoint { definition, depends_on, replace }))
+        Ok(BoundDdl::single("CREATE ENDPOINT", CatalogCommand::CreateEndpoint { definition, depends_on, replace }))
     }
 
     /// Returns the names of the relations that stored statements depend on.
@@ -32,10 +32,10 @@ impl Binder<'_> {
     }
 
     /// Binds DROP ENDPOINT.
-    pub(super) fn drop_endpoint(&self, name: &str, if_exists: bool) -> Bound {
+    pub(super) fn drop_endpoint(&self, name: &str, if_exists: bool) -> BoundDdl {
         if if_exists && self.catalog.endpoint(name).is_none() {
-            return Bound::skipped("DROP ENDPOINT", "00000", format!("endpoint {name} does not exist, skipping"));
+            return BoundDdl::skipped("DROP ENDPOINT", "00000", format!("endpoint {name} does not exist, skipping"));
         }
-        Bound::one("DROP ENDPOINT", CatalogCommand::DropEndpoint { name: name.to_owned() })
+        BoundDdl::single("DROP ENDPOINT", CatalogCommand::DropEndpoint { name: name.to_owned() })
     }
 }

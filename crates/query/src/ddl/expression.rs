@@ -28,10 +28,10 @@ impl Binder<'_> {
     ///
     /// # Errors
     /// `UndefinedColumn`, `DatatypeMismatch`, or `NotSupported` for subqueries and volatile functions.
-    pub(super) fn check(&self, expr: &ast::Expr, columns: &[(String, SqlType)]) -> Result<()> {
-        refuse_subqueries(expr, "check constraint")?;
+    pub(super) fn validate_check(&self, expr: &ast::Expr, columns: &[(String, SqlType)]) -> Result<()> {
+        reject_subqueries(expr, "check constraint")?;
         let (planned, schema) = self.plan(expr, columns)?;
-        refuse_aggregates(&planned, "check constraints")?;
+        reject_aggregates(&planned, "check constraints")?;
         zones::check_definition(&planned, zones::of(self.state.config_options()))?;
         match planned.get_type(&schema).map_err(plan_error)? {
             DataType::Boolean | DataType::Null => {}
@@ -54,14 +54,14 @@ impl Binder<'_> {
     ///
     /// # Errors
     /// `DatatypeMismatch`, or any error from planning or evaluating the expression.
-    pub(super) fn default(&self, column: &str, ty: &SqlType, expr: &ast::Expr) -> Result<String> {
-        refuse_subqueries(expr, "DEFAULT expression")?;
+    pub(super) fn validate_default(&self, column: &str, ty: &SqlType, expr: &ast::Expr) -> Result<String> {
+        reject_subqueries(expr, "DEFAULT expression")?;
         if references_column(expr) {
             return Err(Error::unsupported("cannot use column reference in DEFAULT expression"));
         }
         if !matches!(literal(expr), Some(Literal::Text(_))) {
             let (planned, schema) = self.plan(expr, &[])?;
-            refuse_aggregates(&planned, "DEFAULT expressions")?;
+            reject_aggregates(&planned, "DEFAULT expressions")?;
             zones::check_definition(&planned, zones::of(self.state.config_options()))?;
             let given = planned.get_type(&schema).map_err(plan_error)?;
             if !assignable(&given, ty) {
@@ -72,11 +72,11 @@ impl Binder<'_> {
                 ));
             }
         }
-        if !volatile(self.state, expr) && !asks_session(self.state, expr) {
+        if !is_volatile(self.state, expr) && !depends_on_session(self.state, expr) {
             // Reject a default that cannot be converted to the column type now, rather than at the first INSERT.
             let value = constant(self.state, expr, ty)?;
             if let Some(Literal::Text(given)) = literal(expr)
-                && zones::decides(ty, &given)
+                && zones::is_session_dependent(ty, &given)
                 && text::parse(ty, &given).ok().as_ref() != Some(&value)
             {
                 // Store the normalized literal, because stored definitions are parsed in UTC with MDY date order.
@@ -88,7 +88,7 @@ impl Binder<'_> {
 }
 
 /// Returns true if the expression is volatile, such as `random()` or `nextval(…)`.
-pub(super) fn volatile(state: &SessionState, expr: &ast::Expr) -> bool {
+pub(super) fn is_volatile(state: &SessionState, expr: &ast::Expr) -> bool {
     plan(state, expr, &DFSchema::empty()).map_or(true, |planned| {
         let mut found = false;
         let _ = datafusion::common::tree_node::TreeNode::apply(&planned, |node| {
@@ -102,8 +102,8 @@ pub(super) fn volatile(state: &SessionState, expr: &ast::Expr) -> bool {
 }
 
 /// Returns true if the expression depends on the session or the current time, such as `now()` or `current_setting(…)`.
-pub(super) fn asks_session(state: &SessionState, expr: &ast::Expr) -> bool {
-    plan(state, expr, &DFSchema::empty()).is_ok_and(|planned| crate::pg::expression_asks_session(&planned))
+pub(super) fn depends_on_session(state: &SessionState, expr: &ast::Expr) -> bool {
+    plan(state, expr, &DFSchema::empty()).is_ok_and(|planned| crate::pg::expression_depends_on_session(&planned))
 }
 
 fn plan(state: &SessionState, expr: &ast::Expr, schema: &DFSchema) -> Result<Expr> {
@@ -210,12 +210,12 @@ fn assignable(from: &DataType, to: &SqlType) -> bool {
             SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Float4 | SqlType::Float8 | SqlType::Numeric(_)
         )
     };
-    let moment = |t: &SqlType| matches!(t, SqlType::Date | SqlType::Timestamp(_) | SqlType::TimestampTz(_));
+    let is_datetime = |t: &SqlType| matches!(t, SqlType::Date | SqlType::Timestamp(_) | SqlType::TimestampTz(_));
     from == to.without_second_digits()
         || from == SqlType::Text
         || matches!(to, SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_))
         || (numeric(&from) && numeric(to))
-        || (moment(&from) && moment(to))
+        || (is_datetime(&from) && is_datetime(to))
         || (matches!(from, SqlType::TimestampTz(_) | SqlType::Timestamp(_)) && matches!(to, SqlType::Time(_)))
         || matches!((&from, to), (SqlType::Array(_), SqlType::Array(_)))
 }
@@ -247,11 +247,11 @@ fn references_column(expr: &ast::Expr) -> bool {
 ///
 /// # Errors
 /// `NotSupported` if there is a subquery.
-pub(crate) fn refuse_subqueries(expr: &ast::Expr, what: &str) -> Result<()> {
-    if syntax::has_query(expr) { Err(Error::unsupported(format!("cannot use subquery in {what}"))) } else { Ok(()) }
+pub(crate) fn reject_subqueries(expr: &ast::Expr, clause: &str) -> Result<()> {
+    if syntax::has_query(expr) { Err(Error::unsupported(format!("cannot use subquery in {clause}"))) } else { Ok(()) }
 }
 
-fn refuse_aggregates(expr: &Expr, what: &str) -> Result<()> {
+fn reject_aggregates(expr: &Expr, clause: &str) -> Result<()> {
     use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
     let mut found = None;
     let _ = expr.apply(|e| {
@@ -263,7 +263,7 @@ fn refuse_aggregates(expr: &Expr, what: &str) -> Result<()> {
         Ok(TreeNodeRecursion::Continue)
     });
     match found {
-        Some((kind, name)) => Err(Error::new(kind, format!("{name} functions are not allowed in {what}"))),
+        Some((kind, name)) => Err(Error::new(kind, format!("{name} functions are not allowed in {clause}"))),
         None => Ok(()),
     }
 }

@@ -4,7 +4,7 @@
 //! [`atoll_model::Catalog::apply`], which has all fragments, checks that they are disjoint.
 
 use super::options::{self, TableOptions};
-use super::{Binder, Bound, Step, expression, undefined_table};
+use super::{Binder, BoundDdl, DdlStep, expression, undefined_table};
 use crate::pg::functions::definitions::replication;
 use crate::pg::parse::{self, CreateFragment, PartitionKind};
 use atoll_model::{
@@ -23,7 +23,7 @@ pub(super) fn allocate(
     catalog: &Catalog,
 ) -> Result<()> {
     let invalid = |m: &str| Error::new(ErrorKind::InvalidParameterValue, m.to_string());
-    known_sites(&options.sites, catalog)?;
+    check_sites_exist(&options.sites, catalog)?;
     table.fragmentation = match (&options.colocate_with, partition_by) {
         (Some(_), Some(_)) => return Err(invalid("cannot specify both colocate_with and PARTITION BY")),
         (Some(parent), None) if parent.starts_with(SYSTEM_SCHEMA) => {
@@ -89,8 +89,8 @@ pub(super) fn allocate(
     {
         return Err(invalid("number of replicas exceeds the number of sites"));
     }
-    let is_open = matches!(table.fragmentation, NewFragmentation::Default) && options.sites.is_empty();
-    table.fragments = options.fragments.or_else(|| fragments_to_move(catalog).filter(|_| is_open));
+    let uses_default_placement = matches!(table.fragmentation, NewFragmentation::Default) && options.sites.is_empty();
+    table.fragments = options.fragments.or_else(|| default_fragment_count(catalog).filter(|_| uses_default_placement));
     table.sites = options.sites;
     table.replicas = options.replicas.unwrap_or(1);
     match options.replication {
@@ -122,28 +122,30 @@ fn check_members(options: &TableOptions, catalog: &Catalog) -> Result<()> {
             .hint("Omit the \"replicas\" option."));
     }
     if !GroupOptions::SIZES.contains(&(replicas as usize)) {
-        let (least, most) = GroupOptions::SIZES.into_inner();
-        return Err(invalid(format!("replication = 'quorum' requires {least} to {most} replicas, not {replicas}"))
-            .hint(
-                "A quorum needs three replicas to survive one failure. For fewer replicas, use replication = 'all'.",
-            ));
+        let (min, max) = GroupOptions::SIZES.into_inner();
+        return Err(invalid(format!("replication = 'quorum' requires {min} to {max} replicas, not {replicas}")).hint(
+            "A quorum needs three replicas to survive one failure. For fewer replicas, use replication = 'all'.",
+        ));
     }
     Ok(())
 }
 
 /// Rejects a fragment's `replication` option unless it matches how the fragment will be replicated.
 fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -> Result<()> {
-    let lies_at_groups = match (&options.sites[..], catalog.allocations.get(&table.id)) {
+    let is_stored_at_groups = match (&options.sites[..], catalog.allocations.get(&table.id)) {
         ([], Some(Allocation { sites, .. })) => !sites.is_empty() && sites.iter().all(|site| catalog.is_group(*site)),
         (named, _) => are_groups(named, catalog),
     };
     let invalid = |message: String| Error::new(ErrorKind::InvalidParameterValue, message);
-    let says_leaderless = options.replication.as_ref().map(|said| matches!(said, Replication::Leaderless(_)));
-    if says_leaderless.is_some_and(|says| says != table.leaderless().is_some()) || !options.leaderless.is_empty() {
+    let requests_leaderless =
+        options.replication.as_ref().map(|requested| matches!(requested, Replication::Leaderless(_)));
+    if requests_leaderless.is_some_and(|requested| requested != table.leaderless().is_some())
+        || !options.leaderless.is_empty()
+    {
         return Err(invalid("leaderless replication can be configured only for a whole table".into())
             .hint("Omit the option from the fragment."));
     }
-    match (&options.replication, lies_at_groups || table.replication == Replication::Quorum) {
+    match (&options.replication, is_stored_at_groups || table.replication == Replication::Quorum) {
         (Some(Replication::All), true) => {
             Err(invalid("fragment at a replica group must use quorum replication".into())
                 .hint("Omit the \"replication\" option."))
@@ -163,7 +165,7 @@ fn are_groups(sites: &[String], catalog: &Catalog) -> bool {
 }
 
 /// Returns the default fragment count in a cluster. It is large enough for nodes that join later to receive a share.
-fn fragments_to_move(catalog: &Catalog) -> Option<u32> {
+fn default_fragment_count(catalog: &Catalog) -> Option<u32> {
     let at_nodes = catalog.sites.values().filter(|site| site.node().is_some()).count();
     (at_nodes > 0).then(|| u32::try_from(at_nodes * 4).unwrap_or(u32::MAX).clamp(12, options::MAX_FRAGMENTS))
 }
@@ -175,20 +177,20 @@ fn column_exists(table: &NewTable, column: &str) -> Result<()> {
     Err(Error::new(ErrorKind::UndefinedColumn, format!("column \"{column}\" named in partition key does not exist")))
 }
 
-fn known_sites(sites: &[String], catalog: &Catalog) -> Result<()> {
+fn check_sites_exist(sites: &[String], catalog: &Catalog) -> Result<()> {
     sites.iter().try_for_each(|site| catalog.site_named(site).map(drop))
 }
 
 /// Returns steps that validate the rows of an adopted table, because its site has not enforced Atoll's CHECK
 /// constraints.
-pub(super) fn checks<'c>(table: &str, checks: impl Iterator<Item = (&'c str, &'c str)>) -> Vec<Step> {
-    checks.map(|(name, expression)| super::alter::rows_fulfil(table, name, expression)).collect()
+pub(super) fn adoption_checks<'c>(table: &str, checks: impl Iterator<Item = (&'c str, &'c str)>) -> Vec<DdlStep> {
+    checks.map(|(name, expression)| super::alter::validate_check_step(table, name, expression)).collect()
 }
 
 impl Binder<'_> {
-    pub(super) fn create_fragment(&self, create: &CreateFragment) -> Result<Bound> {
+    pub(super) fn create_fragment(&self, create: &CreateFragment) -> Result<BoundDdl> {
         if create.if_not_exists && self.catalog.names.contains_key(&create.name) {
-            return Ok(Bound::skipped(
+            return Ok(BoundDdl::skipped(
                 "CREATE TABLE",
                 "42P07",
                 format!("relation \"{}\" already exists, skipping", create.name),
@@ -210,7 +212,7 @@ impl Binder<'_> {
                 "only the options \"sites\" and \"replication\" are valid for a fragment",
             ));
         }
-        known_sites(&options.sites, self.catalog)?;
+        check_sites_exist(&options.sites, self.catalog)?;
         check_replication(table, &options, self.catalog)?;
         let keys: Vec<(String, SqlType)> = table
             .fragmentation_positions()
@@ -261,11 +263,13 @@ impl Binder<'_> {
         };
         let adopted = create.adopted.clone();
         let checks = match adopted {
-            Some(_) => checks(&table.name, table.checks.iter().map(|c| (c.name.as_str(), c.expression.as_str()))),
+            Some(_) => {
+                adoption_checks(&table.name, table.checks.iter().map(|c| (c.name.as_str(), c.expression.as_str())))
+            }
             None => vec![],
         };
         let fragment = NewFragment { name: create.name.clone(), bounds, sites: options.sites, adopted };
-        let mut bound = Bound::of("CREATE TABLE");
+        let mut bound = BoundDdl::empty("CREATE TABLE");
         bound.apply(CatalogCommand::CreateFragment { table: create.parent.clone(), fragment });
         bound.steps.extend(checks);
         Ok(bound)

@@ -4,7 +4,7 @@
 //! keys, partial indexes and triggers. Anything that Atoll would have to implement but cannot is rejected, naming the
 //! table and column.
 
-use super::{Binder, Bound, sequence};
+use super::{Binder, BoundDdl, sequence};
 use crate::pg::parse::{self, Chosen};
 use atoll_model::{
     CatalogCommand, Error, ErrorKind, NewColumn, NewFragmentation, NewIndex, NewTable, Result, Site, Value,
@@ -20,7 +20,7 @@ impl Binder<'_> {
     /// # Errors
     /// `UndefinedTable` if a named table does not exist. `NotSupported`, with a reason for each table that cannot be
     /// imported.
-    pub fn import_schema(&self, site: &Site, schema: &str, chosen: &Chosen, tables: &[SiteTable]) -> Result<Bound> {
+    pub fn import_schema(&self, site: &Site, schema: &str, chosen: &Chosen, tables: &[SiteTable]) -> Result<BoundDdl> {
         let named = match chosen {
             Chosen::All => &[][..],
             Chosen::Only(names) | Chosen::AllBut(names) => names,
@@ -36,14 +36,14 @@ impl Binder<'_> {
             Chosen::Only(names) => names.contains(&table.name),
             Chosen::AllBut(names) => !names.contains(&table.name),
         };
-        let mut bound = Bound::of("IMPORT FOREIGN SCHEMA");
-        let (mut reasons, mut refused) = (vec![], vec![]);
+        let mut bound = BoundDdl::empty("IMPORT FOREIGN SCHEMA");
+        let (mut reasons, mut rejected) = (vec![], vec![]);
         for table in tables.iter().filter(wanted) {
-            match self.imported(site, schema, table) {
+            match self.import_table(site, schema, table) {
                 Ok(new) => bound.apply(CatalogCommand::CreateTable(Box::new(new))),
                 Err(reason) => {
                     reasons.push(format!("{}: {reason}", table.name));
-                    refused.push(super::quoted(&table.name));
+                    rejected.push(super::quoted(&table.name));
                 }
             }
         }
@@ -55,30 +55,30 @@ impl Binder<'_> {
         if more > 0 {
             reasons.push(format!("and {more} more"));
         }
-        let tables = if refused.len() == 1 { "table" } else { "tables" };
+        let tables = if rejected.len() == 1 { "table" } else { "tables" };
         Err(Error::unsupported(format!(
             "{} {tables} of schema \"{schema}\" of site \"{}\" cannot be imported",
-            refused.len(),
+            rejected.len(),
             site.name
         ))
         .detail(reasons.join("\n"))
-        .hint(format!("Use EXCEPT ({}) to skip them.", refused.join(", "))))
+        .hint(format!("Use EXCEPT ({}) to skip them.", rejected.join(", "))))
     }
 
     /// Converts one table, or returns the reason why it cannot be imported.
-    fn imported(&self, site: &Site, schema: &str, table: &SiteTable) -> std::result::Result<NewTable, String> {
+    fn import_table(&self, site: &Site, schema: &str, table: &SiteTable) -> std::result::Result<NewTable, String> {
         if self.catalog.names.contains_key(&table.name) {
             return Err("relation already exists".into());
         }
         let columns = table.columns.iter().map(|column| {
-            self.imported_column(table, column).map_err(|why| format!("column \"{}\" {why}", column.name))
+            self.import_column(table, column).map_err(|reason| format!("column \"{}\" {reason}", column.name))
         });
         let columns = columns.collect::<std::result::Result<Vec<NewColumn>, String>>()?;
-        let given = |names: &Vec<String>| {
+        let all_not_null = |names: &Vec<String>| {
             names.iter().all(|name| table.columns.iter().any(|column| column.name == *name && column.not_null))
         };
         let mut unique = table.unique.clone();
-        let key = match (&table.key, unique.iter().position(given)) {
+        let key = match (&table.key, unique.iter().position(all_not_null)) {
             (Some(key), _) => key.clone(),
             // A unique index on NOT NULL columns can serve as the primary key.
             (None, Some(at)) => unique.remove(at),
@@ -97,12 +97,12 @@ impl Binder<'_> {
         })
     }
 
-    fn imported_column(&self, table: &SiteTable, column: &SiteColumn) -> std::result::Result<NewColumn, String> {
+    fn import_column(&self, table: &SiteTable, column: &SiteColumn) -> std::result::Result<NewColumn, String> {
         let Some(ty) = column.ty.clone() else { return Err(format!("has unsupported type {}", column.declared)) };
         if let Some(problem) = column.problem {
             return Err(format!("cannot be written: {problem}"));
         }
-        let mut made = NewColumn {
+        let mut new_column = NewColumn {
             name: column.name.clone(),
             ty,
             not_null: column.not_null,
@@ -112,14 +112,15 @@ impl Binder<'_> {
             merge: None,
         };
         if let Some(sequence) = &column.sequence {
-            let own =
-                sequence::owned(self.catalog, &table.name, &made.name, &made.ty, &[]).map_err(|e| e.to_string())?;
-            made.identity = Some((false, atoll_model::NewSequence { name: own.name, ..sequence.clone() }));
+            let own = sequence::owned(self.catalog, &table.name, &new_column.name, &new_column.ty, &[])
+                .map_err(|e| e.to_string())?;
+            new_column.identity = Some((false, atoll_model::NewSequence { name: own.name, ..sequence.clone() }));
         } else if let Some(default) = &column.default {
-            let carried = parse::parse_expression(default).and_then(|expr| self.default(&made.name, &made.ty, &expr));
-            let carried = carried.map_err(|e| format!("has unsupported default {default}: {}", e.message()))?;
-            made.default = (!carried.eq_ignore_ascii_case("null")).then_some(carried);
+            let default_sql = parse::parse_expression(default)
+                .and_then(|expr| self.validate_default(&new_column.name, &new_column.ty, &expr));
+            let default_sql = default_sql.map_err(|e| format!("has unsupported default {default}: {}", e.message()))?;
+            new_column.default = (!default_sql.eq_ignore_ascii_case("null")).then_some(default_sql);
         }
-        Ok(made)
+        Ok(new_column)
     }
 }

@@ -1,19 +1,19 @@
 //! Binds CREATE INDEX.
 
 use super::constraint::index_columns;
-use super::{Binder, Bound, parameters, relation_name, undefined_table};
+use super::{Binder, BoundDdl, parameters, relation_name, undefined_table};
 use atoll_model::{CatalogCommand, Error, ErrorKind, NamedObject, NewIndex, Result};
 use datafusion::sql::sqlparser::ast::{CreateIndex, IndexType};
 
 impl Binder<'_> {
-    pub(super) fn create_index(&self, create: &CreateIndex) -> Result<Bound> {
+    pub(super) fn create_index(&self, create: &CreateIndex) -> Result<BoundDdl> {
         let table = relation_name(&create.table_name)?;
         let name = create.name.as_ref().map(relation_name).transpose()?;
         if create.if_not_exists
             && let Some(name) = &name
             && self.catalog.names.contains_key(name)
         {
-            return Ok(Bound::skipped(
+            return Ok(BoundDdl::skipped(
                 "CREATE INDEX",
                 "42P07",
                 format!("relation \"{name}\" already exists, skipping"),
@@ -47,8 +47,8 @@ impl Binder<'_> {
                 )));
             }
         }
-        parameters::of_index(&create.with)?;
-        let mut bound = Bound::of("CREATE INDEX");
+        parameters::check_index_options(&create.with)?;
+        let mut bound = BoundDdl::empty("CREATE INDEX");
         if !create.include.is_empty() {
             return Err(Error::unsupported("INCLUDE is not supported in indexes")
                 .hint("Add the columns to the index key instead."));

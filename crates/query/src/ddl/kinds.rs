@@ -1,6 +1,6 @@
 //! Builds the catalog command for each kind of table: plain tables, topics and materialized views.
 
-use super::{Binder, Bound, options};
+use super::{Binder, BoundDdl, options};
 use crate::clock;
 use crate::pg::parse::{CreateTable, TableKind};
 use crate::pg::zones;
@@ -13,7 +13,7 @@ pub(super) struct Periods {
 }
 
 impl Binder<'_> {
-    pub(super) fn create_kind(&self, create: &CreateTable, table: NewTable, periods: &Periods) -> Result<Bound> {
+    pub(super) fn create_kind(&self, create: &CreateTable, table: NewTable, periods: &Periods) -> Result<BoundDdl> {
         let misplaced = match create.kind {
             TableKind::Topic => periods.refresh.map(|_| ("refresh", "materialized views")),
             TableKind::Materialized => periods.retention.map(|_| ("retention", "topics")),
@@ -31,7 +31,7 @@ impl Binder<'_> {
         Ok(match (create.kind, &create.query) {
             (TableKind::Topic, _) => {
                 let retention = periods.retention.flatten();
-                Bound::one("CREATE TOPIC", CatalogCommand::CreateTopic { table, retention, broker: None })
+                BoundDdl::single("CREATE TOPIC", CatalogCommand::CreateTopic { table, retention, broker: None })
             }
             (TableKind::Materialized, Some(query)) => {
                 let query = query.to_string();
@@ -39,14 +39,14 @@ impl Binder<'_> {
                 let (refresh, as_of) = (periods.refresh.flatten(), (!create.no_data).then(clock::now));
                 let settings = Some(RefreshSettings::of(zones::of(self.state.config_options())));
                 let command = CatalogCommand::CreateMaterialized { table, query, depends_on, refresh, as_of, settings };
-                Bound::one("CREATE MATERIALIZED VIEW", command)
+                BoundDdl::single("CREATE MATERIALIZED VIEW", command)
             }
-            _ => Bound::one("CREATE TABLE", CatalogCommand::CreateTable(table)),
+            _ => BoundDdl::single("CREATE TABLE", CatalogCommand::CreateTable(table)),
         })
     }
 
-    pub(super) fn alter_materialized(&self, name: &str, changes: &[(String, String)]) -> Result<Bound> {
-        let mut bound = Bound::of("ALTER MATERIALIZED VIEW");
+    pub(super) fn alter_materialized(&self, name: &str, changes: &[(String, String)]) -> Result<BoundDdl> {
+        let mut bound = BoundDdl::empty("ALTER MATERIALIZED VIEW");
         for (option, value) in changes {
             if option != "refresh" {
                 return Err(Error::new(
@@ -63,7 +63,7 @@ impl Binder<'_> {
 }
 
 /// Returns the command tag for the kind of table being created.
-pub(super) fn name_of(create: &CreateTable) -> &'static str {
+pub(super) fn command_tag(create: &CreateTable) -> &'static str {
     match create.kind {
         TableKind::Plain => "CREATE TABLE",
         TableKind::Topic => "CREATE TOPIC",

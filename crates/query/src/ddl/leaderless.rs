@@ -1,8 +1,8 @@
 //! Parses the options and column types of leaderless tables. The catalog validates which combinations are allowed.
 
 use atoll_model::{
-    Catalog, Conflict, Error, ErrorKind, Leaderless, LeaderlessChange, Merge, NewColumn, Result, SqlType, Topology,
-    Value, name_in_option, text,
+    Catalog, Conflict, Error, ErrorKind, LeaderlessChange, LeaderlessOptions, Merge, NewColumn, Result, SqlType,
+    Topology, Value, name_in_option, text,
 };
 use datafusion::sql::sqlparser::ast::DataType;
 
@@ -13,18 +13,19 @@ pub(super) const OPTIONS: [&str; 5] = ["write_quorum", "read_quorum", "sloppy_qu
 ///
 /// # Errors
 /// `InvalidParameterValue`, or `UndefinedObject` for an unknown site.
-pub(super) fn read(options: &[(String, String)], catalog: &Catalog) -> Result<Leaderless> {
-    let mut made = Leaderless::default();
+pub(super) fn read(options: &[(String, String)], catalog: &Catalog) -> Result<LeaderlessOptions> {
+    let mut leaderless = LeaderlessOptions::default();
     for (name, value) in options {
         if name != "conflict" {
-            made.change(change(name, value, catalog)?);
+            leaderless.change(change(name, value, catalog)?);
             continue;
         }
         let is_named = |conflict: &Conflict| conflict.name().eq_ignore_ascii_case(value);
         let conflict = [Conflict::Lww, Conflict::Vector, Conflict::Crdt].into_iter().find(is_named);
-        made.conflict = conflict.ok_or_else(|| invalid(name, value).detail("Valid values: lww, vector, crdt."))?;
+        leaderless.conflict =
+            conflict.ok_or_else(|| invalid(name, value).detail("Valid values: lww, vector, crdt."))?;
     }
-    Ok(made)
+    Ok(leaderless)
 }
 
 /// Parses one option into a change.
@@ -75,7 +76,7 @@ pub(super) fn merged_type(name: &DataType) -> Option<(Merge, SqlType)> {
 }
 
 /// Applies what a `counter` or `text_set` type implies: NOT NULL, and a default of zero or empty.
-pub(super) fn complete(column: &mut NewColumn) {
+pub(super) fn apply_merge_defaults(column: &mut NewColumn) {
     let (default, missing) = match column.merge {
         Some(Merge::Counter) => ("0", Value::Int8(0)),
         Some(Merge::Set) => ("'{}'", Value::Array(vec![])),

@@ -26,26 +26,28 @@ mod types;
 pub(crate) use create::collect_ctes;
 pub use create::columns_from_schema;
 pub use expression::columns_of;
-pub(crate) use expression::{constant, refuse_subqueries};
+pub(crate) use expression::{constant, reject_subqueries};
 pub(crate) use roles::{alter_role, create_role};
 pub use types::{reduced_digits, sql_type};
 
 use crate::pg::parse::Statement;
 use crate::syntax::fold;
-use atoll_model::{BLOBS, Catalog, CatalogCommand, Error, ErrorKind, NamedObject, Result, SYSTEM_SCHEMA, SiteEngine};
+use atoll_model::{
+    BLOBS_TABLE, Catalog, CatalogCommand, Error, ErrorKind, NamedObject, Result, SYSTEM_SCHEMA, SiteEngine,
+};
 use atoll_ports::session::Notice;
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{self, ObjectName, ObjectNamePart};
 
 /// One step in the execution of a DDL statement.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub enum DdlStep {
     /// Changes the catalog.
     Apply(CatalogCommand),
     /// Runs a validation query against the catalog produced by the preceding steps. Fails if it returns a row.
     Check {
         /// The tables to lock against writes until the schema change is complete.
-        of: Vec<String>,
+        locked_tables: Vec<String>,
         /// The query.
         sql: String,
         /// The error to raise if the query returns a row.
@@ -64,29 +66,29 @@ pub enum Step {
 
 /// A bound DDL statement.
 #[derive(Clone, Debug)]
-pub struct Bound {
+pub struct BoundDdl {
     /// The steps, executed in order within one transaction.
-    pub steps: Vec<Step>,
+    pub steps: Vec<DdlStep>,
     /// Notices for the client.
     pub notices: Vec<Notice>,
     /// The command tag.
     pub tag: &'static str,
 }
 
-impl Bound {
+impl BoundDdl {
     /// Creates a statement without steps.
-    pub(crate) fn of(tag: &'static str) -> Self {
-        Bound { steps: vec![], notices: vec![], tag }
+    pub(crate) fn empty(tag: &'static str) -> Self {
+        BoundDdl { steps: vec![], notices: vec![], tag }
     }
 
     /// Creates a statement with a single catalog command.
-    pub(crate) fn one(tag: &'static str, command: CatalogCommand) -> Self {
-        Bound { steps: vec![Step::Apply(command)], notices: vec![], tag }
+    pub(crate) fn single(tag: &'static str, command: CatalogCommand) -> Self {
+        BoundDdl { steps: vec![DdlStep::Apply(command)], notices: vec![], tag }
     }
 
     /// Creates a statement that only emits a notice explaining why it is skipped.
     pub(crate) fn skipped(tag: &'static str, sqlstate: &'static str, message: String) -> Self {
-        let mut bound = Bound::of(tag);
+        let mut bound = BoundDdl::empty(tag);
         bound.notice(sqlstate, message);
         bound
     }
@@ -103,7 +105,7 @@ impl Bound {
 
     /// Appends a catalog command.
     pub(crate) fn apply(&mut self, command: CatalogCommand) {
-        self.steps.push(Step::Apply(command));
+        self.steps.push(DdlStep::Apply(command));
     }
 }
 
@@ -120,14 +122,14 @@ fn has_site(catalog: &Catalog, name: &str) -> bool {
 }
 
 /// Returns a step that checks that `site` stores no blobs.
-fn blobs_elsewhere(catalog: &Catalog, site: &str) -> Option<Step> {
-    catalog.table(BLOBS)?;
+fn no_blobs_check(catalog: &Catalog, site: &str) -> Option<DdlStep> {
+    catalog.table(BLOBS_TABLE)?;
     let of_site = format!("site = '{}'", site.replace('\'', "''"));
-    Some(Step::Check {
-        of: vec![BLOBS.to_owned()],
-        sql: format!("SELECT 1 FROM {BLOBS} WHERE {of_site} LIMIT 1"),
+    Some(DdlStep::Check {
+        locked_tables: vec![BLOBS_TABLE.to_owned()],
+        sql: format!("SELECT 1 FROM {BLOBS_TABLE} WHERE {of_site} LIMIT 1"),
         error: Error::new(ErrorKind::DependentObjects, format!("cannot drop site \"{site}\" because it stores blobs"))
-            .detail(format!("To list them, run SELECT id FROM {BLOBS} WHERE {of_site}.")),
+            .detail(format!("To list them, run SELECT id FROM {BLOBS_TABLE} WHERE {of_site}.")),
     })
 }
 
@@ -136,12 +138,12 @@ fn blobs_elsewhere(catalog: &Catalog, site: &str) -> Option<Step> {
 ///
 /// # Errors
 /// Fails if the statement is invalid.
-pub fn bind(statement: &Statement, catalog: &Catalog, state: &SessionState) -> Result<Option<Bound>> {
+pub fn bind(statement: &Statement, catalog: &Catalog, state: &SessionState) -> Result<Option<BoundDdl>> {
     let binder = Binder { catalog, state };
     Ok(Some(match statement {
         Statement::CreateSite { name, engine, options, if_not_exists } => {
             if *if_not_exists && has_site(catalog, name) {
-                return Ok(Some(Bound::skipped(
+                return Ok(Some(BoundDdl::skipped(
                     "CREATE SITE",
                     "42710",
                     format!("site \"{name}\" already exists, skipping"),
@@ -170,19 +172,19 @@ pub fn bind(statement: &Statement, catalog: &Catalog, state: &SessionState) -> R
                     .entry("prefix".to_owned())
                     .or_insert_with(|| format!("atoll-{}", uuid::Uuid::new_v4().simple()));
             }
-            Bound::one("CREATE SITE", CatalogCommand::CreateSite { name: name.clone(), engine, options })
+            BoundDdl::single("CREATE SITE", CatalogCommand::CreateSite { name: name.clone(), engine, options })
         }
         Statement::AlterSite { name, changes } => {
             let changes = changes.clone();
-            Bound::one("ALTER SITE", CatalogCommand::AlterSite { name: name.clone(), changes })
+            BoundDdl::single("ALTER SITE", CatalogCommand::AlterSite { name: name.clone(), changes })
         }
         Statement::DropSite { names, if_exists } => {
-            let mut bound = Bound::of("DROP SITE");
+            let mut bound = BoundDdl::empty("DROP SITE");
             for name in names {
                 if *if_exists && !has_site(catalog, name) {
                     bound.notice("00000", format!("site \"{name}\" does not exist, skipping"));
                 } else {
-                    bound.steps.extend(blobs_elsewhere(catalog, name));
+                    bound.steps.extend(no_blobs_check(catalog, name));
                     bound.apply(CatalogCommand::DropSite { name: name.clone() });
                 }
             }
@@ -238,7 +240,7 @@ pub fn bind(statement: &Statement, catalog: &Catalog, state: &SessionState) -> R
 }
 
 impl Binder<'_> {
-    fn sql(&self, statement: &ast::Statement) -> Result<Option<Bound>> {
+    fn sql(&self, statement: &ast::Statement) -> Result<Option<BoundDdl>> {
         Ok(Some(match statement {
             ast::Statement::AlterTable(alter) => self.alter_table(alter)?,
             ast::Statement::CreateIndex(create) => self.create_index(create)?,
@@ -284,7 +286,7 @@ impl Binder<'_> {
 }
 
 impl Binder<'_> {
-    fn comment(&self, kind: ast::CommentObject, name: &ObjectName, text: Option<String>) -> Result<Bound> {
+    fn comment(&self, kind: ast::CommentObject, name: &ObjectName, text: Option<String>) -> Result<BoundDdl> {
         let mut name = name.clone();
         let column = match kind {
             ast::CommentObject::Table | ast::CommentObject::View | ast::CommentObject::Sequence => None,
@@ -293,7 +295,7 @@ impl Binder<'_> {
                 _ => return Err(Error::new(ErrorKind::Syntax, "column name must be qualified")),
             },
             // Accepted and ignored, because dumps contain comments on built-in extensions.
-            ast::CommentObject::Extension => return Ok(Bound::of("COMMENT")),
+            ast::CommentObject::Extension => return Ok(BoundDdl::empty("COMMENT")),
             other => {
                 return Err(Error::unsupported(format!("COMMENT ON {other} is not supported"))
                     .hint("Comments are supported on tables, table columns, views and sequences."));
@@ -301,20 +303,20 @@ impl Binder<'_> {
         };
         let relation = relation_name(&name)?;
         let object = self.catalog.names.get(&relation).ok_or_else(|| undefined_table(&relation))?;
-        let (fits, what) = match kind {
+        let (fits, kind_name) = match kind {
             ast::CommentObject::Table => (matches!(object, NamedObject::Table(_)), "table"),
             ast::CommentObject::View => (matches!(object, NamedObject::View(_)), "view"),
             ast::CommentObject::Sequence => (matches!(object, NamedObject::Sequence(_)), "sequence"),
             _ => (true, "relation"),
         };
         if !fits {
-            return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{relation}\" is not a {what}")));
+            return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{relation}\" is not a {kind_name}")));
         }
-        Ok(Bound::one("COMMENT", CatalogCommand::Comment { relation, column, text }))
+        Ok(BoundDdl::single("COMMENT", CatalogCommand::Comment { relation, column, text }))
     }
 
     /// Binds CREATE SCHEMA. The set of schemas is fixed, so only IF NOT EXISTS on an existing one succeeds.
-    fn create_schema(&self, name: &ast::SchemaName, if_not_exists: bool) -> Result<Bound> {
+    fn create_schema(&self, name: &ast::SchemaName, if_not_exists: bool) -> Result<BoundDdl> {
         let name = match name {
             ast::SchemaName::Simple(name) => drop::last_part(name),
             _ => {
@@ -328,7 +330,11 @@ impl Binder<'_> {
             );
         }
         if if_not_exists {
-            return Ok(Bound::skipped("CREATE SCHEMA", "42P06", format!("schema \"{name}\" already exists, skipping")));
+            return Ok(BoundDdl::skipped(
+                "CREATE SCHEMA",
+                "42P06",
+                format!("schema \"{name}\" already exists, skipping"),
+            ));
         }
         Err(Error::new(ErrorKind::DuplicateSchema, format!("schema \"{name}\" already exists")))
     }

@@ -52,18 +52,18 @@ pub(super) const MAX_FRAGMENTS: u32 = 1024;
 /// # Errors
 /// `InvalidParameterValue` or `NotSupported`.
 pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result<TableOptions> {
-    let mut made = TableOptions::default();
+    let mut parsed = TableOptions::default();
     let mut seen = BTreeSet::new();
     for (name, value) in options {
         if !seen.insert(name) {
             return Err(invalid(format!("option \"{name}\" specified more than once")));
         }
         match name.as_str() {
-            "fragments" => made.fragments = Some(number(name, value, MAX_FRAGMENTS)?),
-            "replicas" => made.replicas = Some(number(name, value, 64)?),
-            "sites" => made.sites = sites(value)?,
+            "fragments" => parsed.fragments = Some(number(name, value, MAX_FRAGMENTS)?),
+            "replicas" => parsed.replicas = Some(number(name, value, 64)?),
+            "sites" => parsed.sites = sites(value)?,
             "replication" => {
-                made.replication = Some(match value.to_lowercase().as_str() {
+                parsed.replication = Some(match value.to_lowercase().as_str() {
                     "all" => Replication::All,
                     "quorum" => Replication::Quorum,
                     "leaderless" => Replication::Leaderless(Box::default()),
@@ -74,7 +74,7 @@ pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result
                 });
             }
             "read_balance" => {
-                made.read_balance = Some(match value.to_lowercase().as_str() {
+                parsed.read_balance = Some(match value.to_lowercase().as_str() {
                     "round_robin" => ReadBalance::RoundRobin,
                     "least_loaded" => ReadBalance::LeastLoaded,
                     "nearest" => ReadBalance::Nearest,
@@ -84,22 +84,24 @@ pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result
                     }
                 });
             }
-            "on_replica_down" => made.on_replica_down = Some(on_replica_down(value)?),
-            "auto_split" => made.auto_split = Some(truth(name, value)?),
-            "cache_ttl" => made.cache_ttl = Some(period(name, value)?),
-            "colocate_with" => made.colocate_with = Some(name_in_option(value)),
-            "colocate_on" => made.colocate_on = Some(name_in_option(value)),
-            "retention" => made.retention = Some(period(name, value)?),
-            "refresh" => made.refresh = Some(period(name, value)?),
-            "topic" => made.topic = Some(value.clone()),
-            "unknown_fields" if value == "ignore" || value == "reject" => made.unknown_fields = Some(value == "ignore"),
+            "on_replica_down" => parsed.on_replica_down = Some(on_replica_down(value)?),
+            "auto_split" => parsed.auto_split = Some(boolean(name, value)?),
+            "cache_ttl" => parsed.cache_ttl = Some(period(name, value)?),
+            "colocate_with" => parsed.colocate_with = Some(name_in_option(value)),
+            "colocate_on" => parsed.colocate_on = Some(name_in_option(value)),
+            "retention" => parsed.retention = Some(period(name, value)?),
+            "refresh" => parsed.refresh = Some(period(name, value)?),
+            "topic" => parsed.topic = Some(value.clone()),
+            "unknown_fields" if value == "ignore" || value == "reject" => {
+                parsed.unknown_fields = Some(value == "ignore")
+            }
             "unknown_fields" => {
                 return Err(invalid(format!("invalid value for option \"{name}\": \"{value}\""))
                     .detail("Valid values: reject, ignore."));
             }
-            "quorum" | "failures" | "election" => drop(made.group.insert(name.clone(), value.clone())),
+            "quorum" | "failures" | "election" => drop(parsed.group.insert(name.clone(), value.clone())),
             name if super::leaderless::OPTIONS.contains(&name) => {
-                made.leaderless.push((name.to_owned(), value.clone()))
+                parsed.leaderless.push((name.to_owned(), value.clone()))
             }
             "fillfactor" | "parallel_workers" | "user_catalog_table" => {}
             name if name.starts_with("autovacuum_") || name.starts_with("toast.") || name.starts_with("toast_") => {}
@@ -113,20 +115,20 @@ auto_split, cache_ttl, colocate_with and colocate_on.",
         }
     }
     if let Some(site) = tablespace.filter(|s| !matches!(s.as_str(), "pg_default")) {
-        if !made.sites.is_empty() {
+        if !parsed.sites.is_empty() {
             return Err(invalid("cannot specify both TABLESPACE and option \"sites\""));
         }
-        made.sites = vec![site.clone()];
+        parsed.sites = vec![site.clone()];
     }
     if let Some((name, _)) =
-        made.leaderless.first().filter(|_| !matches!(made.replication, Some(Replication::Leaderless(_))))
+        parsed.leaderless.first().filter(|_| !matches!(parsed.replication, Some(Replication::Leaderless(_))))
     {
         return Err(invalid(format!("option \"{name}\" requires replication = 'leaderless'")));
     }
-    if made.colocate_with.is_some() != made.colocate_on.is_some() {
+    if parsed.colocate_with.is_some() != parsed.colocate_on.is_some() {
         return Err(invalid("colocate_with and colocate_on must be specified together"));
     }
-    Ok(made)
+    Ok(parsed)
 }
 
 /// Parses the value of `on_replica_down`.
@@ -140,7 +142,7 @@ pub(super) fn on_replica_down(value: &str) -> Result<OnReplicaDown> {
 }
 
 /// Parses a boolean option.
-pub(super) fn truth(name: &str, value: &str) -> Result<bool> {
+pub(super) fn boolean(name: &str, value: &str) -> Result<bool> {
     atoll_model::text::parse_bool(value)
         .map_err(|_| invalid(format!("invalid value for boolean option \"{name}\": \"{value}\"")))
 }
@@ -174,11 +176,11 @@ fn sites(value: &str) -> Result<Vec<String>> {
     Ok(names)
 }
 
-pub(super) fn number(name: &str, value: &str, most: u32) -> Result<u32> {
+pub(super) fn number(name: &str, value: &str, max: u32) -> Result<u32> {
     match value.trim().parse() {
-        Ok(n) if (1..=most).contains(&n) => Ok(n),
+        Ok(n) if (1..=max).contains(&n) => Ok(n),
         _ => Err(invalid(format!("invalid value for option \"{name}\": \"{value}\""))
-            .detail(format!("Valid values are integers between 1 and {most}."))),
+            .detail(format!("Valid values are integers between 1 and {max}."))),
     }
 }
 

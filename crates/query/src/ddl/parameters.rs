@@ -3,13 +3,13 @@
 //! Invariant: a parameter is accepted only if it cannot affect results. Parameters that PostgreSQL does not recognize
 //! are rejected.
 
-use super::Bound;
+use super::BoundDdl;
 use crate::syntax::fold;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use datafusion::sql::sqlparser::ast::{CreateTableOptions, Expr, SqlOption};
 
 /// Validates the options of a view.
-pub(super) fn of_view(options: &CreateTableOptions, bound: &mut Bound) -> Result<()> {
+pub(super) fn check_view_options(options: &CreateTableOptions, bound: &mut BoundDdl) -> Result<()> {
     let CreateTableOptions::With(options) = options else { return Ok(()) };
     for option in options {
         let SqlOption::KeyValue { key, value } = option else { return Err(unrecognized(&option.to_string())) };
@@ -33,11 +33,11 @@ pub(super) fn of_view(options: &CreateTableOptions, bound: &mut Bound) -> Result
 }
 
 /// Validates the options of an index.
-pub(super) fn of_index(options: &[Expr]) -> Result<()> {
+pub(super) fn check_index_options(options: &[Expr]) -> Result<()> {
     for option in options {
         let key = match option {
             Expr::BinaryOp { left, .. } => &**left,
-            alone => alone,
+            name => name,
         };
         let name = key.to_string().trim_matches('"').to_lowercase();
         if !matches!(name.as_str(), "fillfactor" | "deduplicate_items" | "vacuum_cleanup_index_scale_factor") {

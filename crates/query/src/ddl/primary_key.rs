@@ -2,7 +2,7 @@
 //! the key is created, filled from the old one and swapped in. `pgbench -i` adds its keys this way.
 
 use super::create::column_names;
-use super::{Binder, Bound, Step, quoted};
+use super::{Binder, BoundDdl, DdlStep, quoted};
 use atoll_model::{
     CatalogCommand, Error, ErrorKind, FragmentBounds, Fragmentation, NewColumn, NewFragmentation, NewIndex, NewTable,
     Result, Table, Value,
@@ -14,7 +14,7 @@ impl Binder<'_> {
         table: &Table,
         name: Option<String>,
         columns: Vec<String>,
-        bound: &mut Bound,
+        bound: &mut BoundDdl,
     ) -> Result<()> {
         if table.primary_key.is_some() {
             return Err(Error::new(
@@ -30,22 +30,22 @@ impl Binder<'_> {
                 ));
             }
         }
-        let refuse = |why: &str| {
-            Error::unsupported(format!("cannot add a primary key to table \"{}\" because {why}", table.name))
+        let reject = |reason: &str| {
+            Error::unsupported(format!("cannot add a primary key to table \"{}\" because {reason}", table.name))
                 .hint("Create a new table with the key, and copy the rows with INSERT … SELECT.")
         };
         if self.catalog.endpoints.values().any(|e| e.depends_on.contains(&table.id)) {
-            return Err(refuse("endpoints depend on it"));
+            return Err(reject("endpoints depend on it"));
         }
         let child = |t: &Table| {
             t.foreign_keys.iter().any(|k| k.parent == table.id)
                 || matches!(&t.fragmentation, Fragmentation::Derived { parent, .. } if *parent == table.id)
         };
         if !table.foreign_keys.is_empty() || self.catalog.tables.values().any(|t| child(t)) {
-            return Err(refuse("it is involved in a foreign key or co-location"));
+            return Err(reject("it is involved in a foreign key or co-location"));
         }
         if table.fragments.are_salted() {
-            return Err(refuse("it has a salted key"));
+            return Err(reject("it has a salted key"));
         }
         let mut sites: Vec<String> = vec![];
         for id in table.fragments.iter().flat_map(|f| &f.replicas) {
@@ -72,13 +72,13 @@ impl Binder<'_> {
                     (NewFragmentation::Hash(by), Some(count))
                 }
             }
-            _ => return Err(refuse("its fragments were declared explicitly")),
+            _ => return Err(reject("its fragments were declared explicitly")),
         };
         let free_name =
             |label| atoll_model::choose_name(&table.name, "", label, |name| self.catalog.names.contains_key(name));
         let temporary = free_name("with_key");
         let visible: Vec<_> = table.columns.iter().filter(|c| !c.hidden).collect();
-        let made = NewTable {
+        let new_table = NewTable {
             name: temporary.clone(),
             columns: visible
                 .iter()
@@ -109,8 +109,8 @@ impl Binder<'_> {
             adopted: None,
         };
         for column in &columns {
-            bound.steps.push(Step::Check {
-                of: vec![table.name.clone()],
+            bound.steps.push(DdlStep::Check {
+                locked_tables: vec![table.name.clone()],
                 sql: format!("SELECT 1 FROM {} WHERE {} IS NULL LIMIT 1", quoted(&table.name), quoted(column)),
                 error: Error::new(
                     ErrorKind::NotNullViolation,
@@ -121,9 +121,9 @@ impl Binder<'_> {
         }
         let list: Vec<String> = visible.iter().map(|c| quoted(&c.name)).collect();
         let list = list.join(", ");
-        bound.apply(CatalogCommand::CreateTable(Box::new(made)));
+        bound.apply(CatalogCommand::CreateTable(Box::new(new_table)));
         bound.apply(CatalogCommand::TakeAccess { relation: temporary.clone(), from: table.name.clone() });
-        bound.steps.push(Step::Run(format!(
+        bound.steps.push(DdlStep::Run(format!(
             "INSERT INTO {} ({list}) SELECT {list} FROM {}",
             quoted(&temporary),
             quoted(&table.name)

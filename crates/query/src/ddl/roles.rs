@@ -1,6 +1,6 @@
 //! Binds CREATE ROLE, ALTER ROLE and DROP ROLE.
 
-use super::Bound;
+use super::BoundDdl;
 use crate::pg::parse::RoleAttributes;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, RoleChange, SqlType, Value, text};
 
@@ -13,30 +13,30 @@ pub(crate) fn create_role(
     attributes: &RoleAttributes,
     if_not_exists: bool,
     catalog: &Catalog,
-) -> Result<Bound> {
+) -> Result<BoundDdl> {
     if if_not_exists && catalog.roles.contains_key(name) {
         let message = format!("role \"{name}\" already exists, skipping");
-        return Ok(Bound::skipped("CREATE ROLE", "42710", message));
+        return Ok(BoundDdl::skipped("CREATE ROLE", "42710", message));
     }
     let attributes = change(attributes)?;
-    Ok(Bound::one("CREATE ROLE", CatalogCommand::CreateRole { name: name.into(), attributes }))
+    Ok(BoundDdl::single("CREATE ROLE", CatalogCommand::CreateRole { name: name.into(), attributes }))
 }
 
 /// Binds `ALTER ROLE`.
 ///
 /// # Errors
 /// See [`create_role`].
-pub(crate) fn alter_role(name: String, attributes: &RoleAttributes) -> Result<Bound> {
+pub(crate) fn alter_role(name: String, attributes: &RoleAttributes) -> Result<BoundDdl> {
     if !attributes.in_roles.is_empty() {
         return Err(Error::new(ErrorKind::Syntax, "IN ROLE is allowed only in CREATE ROLE")
             .hint("Use GRANT to add role membership."));
     }
     let attributes = change(attributes)?;
-    Ok(Bound::one("ALTER ROLE", CatalogCommand::AlterRole { name, attributes }))
+    Ok(BoundDdl::single("ALTER ROLE", CatalogCommand::AlterRole { name, attributes }))
 }
 
-pub(super) fn drop_role(names: &[String], if_exists: bool, catalog: &Catalog) -> Bound {
-    let mut bound = Bound::of("DROP ROLE");
+pub(super) fn drop_role(names: &[String], if_exists: bool, catalog: &Catalog) -> BoundDdl {
+    let mut bound = BoundDdl::empty("DROP ROLE");
     for name in names {
         if if_exists && !catalog.roles.contains_key(name) {
             bound.notice("00000", format!("role \"{name}\" does not exist, skipping"));

@@ -1,6 +1,6 @@
 //! Binds standalone sequences and the sequences of serial and identity columns.
 
-use super::{Binder, Bound, types};
+use super::{Binder, BoundDdl, types};
 use crate::pg::parse::AddIdentity;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, NewSequence, Result, SqlType, TableChange, Value};
 use datafusion::sql::sqlparser::ast::{DataType, SequenceOptions};
@@ -12,16 +12,16 @@ impl Binder<'_> {
         if_not_exists: bool,
         data_type: Option<&DataType>,
         options: &[SequenceOptions],
-    ) -> Result<Bound> {
+    ) -> Result<BoundDdl> {
         if if_not_exists && self.catalog.names.contains_key(name) {
-            return Ok(Bound::skipped(
+            return Ok(BoundDdl::skipped(
                 "CREATE SEQUENCE",
                 "42P07",
                 format!("relation \"{name}\" already exists, skipping"),
             ));
         }
         let ty = data_type.map(types::sql_type).transpose()?.unwrap_or(SqlType::Int8);
-        Ok(Bound::one("CREATE SEQUENCE", CatalogCommand::CreateSequence(define(name.into(), &ty, options)?)))
+        Ok(BoundDdl::single("CREATE SEQUENCE", CatalogCommand::CreateSequence(define(name.into(), &ty, options)?)))
     }
 
     pub(super) fn alter_sequence(
@@ -30,10 +30,10 @@ impl Binder<'_> {
         if_exists: bool,
         restart: Option<Option<i64>>,
         owned_by: Option<&(String, String)>,
-    ) -> Result<Bound> {
+    ) -> Result<BoundDdl> {
         let Some(sequence) = self.catalog.sequence(name) else {
             if if_exists {
-                return Ok(Bound::skipped(
+                return Ok(BoundDdl::skipped(
                     "ALTER SEQUENCE",
                     "00000",
                     format!("relation \"{name}\" does not exist, skipping"),
@@ -41,7 +41,7 @@ impl Binder<'_> {
             }
             return Err(super::undefined_table(name));
         };
-        let mut bound = Bound::of("ALTER SEQUENCE");
+        let mut bound = BoundDdl::empty("ALTER SEQUENCE");
         if let Some(value) = restart {
             let value = value.unwrap_or(sequence.start);
             if value < sequence.min || value > sequence.max {
@@ -51,7 +51,7 @@ impl Binder<'_> {
                 )));
             }
             bound.apply(CatalogCommand::RestartSequence { name: name.into() });
-            bound.steps.push(super::Step::Restart { sequence: name.into(), value });
+            bound.steps.push(super::DdlStep::Restart { sequence: name.into(), value });
         }
         if let Some((table, column)) = owned_by {
             let change = TableChange::OwnSequence { column: column.clone(), sequence: name.into() };
@@ -61,7 +61,7 @@ impl Binder<'_> {
     }
 
     /// Binds ALTER TABLE … ADD GENERATED … AS IDENTITY.
-    pub(super) fn add_identity(&self, identity: &AddIdentity) -> Result<Bound> {
+    pub(super) fn add_identity(&self, identity: &AddIdentity) -> Result<BoundDdl> {
         let AddIdentity { table: name, column, always, sequence, options } = identity;
         let table = self.catalog.table(name).ok_or_else(|| super::undefined_table(name))?;
         let ty = table.position_of(column).map_or(SqlType::Int8, |at| table.columns[at].ty.clone());
@@ -70,7 +70,7 @@ impl Binder<'_> {
             None => owned(self.catalog, name, column, &ty, options)?,
         };
         let change = TableChange::AddIdentity { column: column.clone(), always: *always, sequence };
-        Ok(Bound::one("ALTER TABLE", CatalogCommand::AlterTable { table: name.clone(), change }))
+        Ok(BoundDdl::single("ALTER TABLE", CatalogCommand::AlterTable { table: name.clone(), change }))
     }
 }
 

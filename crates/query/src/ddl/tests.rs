@@ -5,13 +5,13 @@ use crate::pg::parse::parse;
 use atoll_model::{FragmentBounds, Value};
 use datafusion::prelude::SessionContext;
 
-fn run(catalog: &mut Catalog, sql: &str) -> Result<Vec<Step>> {
+fn run(catalog: &mut Catalog, sql: &str) -> Result<Vec<DdlStep>> {
     let state = SessionContext::new().state();
     let mut steps = vec![];
     for item in parse(sql)? {
         let bound = bind(&item.statement, catalog, &state)?.unwrap_or_else(|| panic!("{sql} is not DDL"));
         for step in bound.steps {
-            if let Step::Apply(command) = &step {
+            if let DdlStep::Apply(command) = &step {
                 *catalog = catalog.apply(command)?;
             }
             steps.push(step);
@@ -20,13 +20,13 @@ fn run(catalog: &mut Catalog, sql: &str) -> Result<Vec<Step>> {
     Ok(steps)
 }
 
-fn refused(catalog: &Catalog, sql: &str) -> (ErrorKind, String) {
+fn rejection(catalog: &Catalog, sql: &str) -> (ErrorKind, String) {
     let error = run(&mut catalog.clone(), sql).err().unwrap_or_else(|| panic!("{sql} was accepted"));
     (error.kind(), error.message().to_string())
 }
 
 #[test]
-fn a_fragmented_schema() {
+fn binds_fragmented_schema() {
     let mut catalog = Catalog::initial();
     run(
         &mut catalog,
@@ -49,7 +49,7 @@ fn a_fragmented_schema() {
 }
 
 #[test]
-fn what_is_refused() {
+fn rejects_invalid_ddl() {
     let mut catalog = Catalog::initial();
     run(&mut catalog, "CREATE TABLE t (a int, b text)").expect("a table");
     for (sql, kind) in [
@@ -84,7 +84,7 @@ fn what_is_refused() {
         ("CREATE SCHEMA s", ErrorKind::NotSupported),
         ("CREATE SCHEMA public", ErrorKind::DuplicateSchema),
     ] {
-        assert_eq!(refused(&catalog, sql).0, kind, "{sql}: {}", refused(&catalog, sql).1);
+        assert_eq!(rejection(&catalog, sql).0, kind, "{sql}: {}", rejection(&catalog, sql).1);
     }
     assert!(
         run(&mut catalog, "DROP TABLE IF EXISTS nosuch; CREATE TABLE IF NOT EXISTS t (a int)")
@@ -98,9 +98,11 @@ fn constraints_are_checked_before_they_are_added() {
     let mut catalog = Catalog::initial();
     run(&mut catalog, "CREATE TABLE t (a int, b text)").expect("a table");
     let steps = run(&mut catalog, "ALTER TABLE t ALTER COLUMN a SET NOT NULL").expect("steps");
-    assert!(matches!(&steps[0], Step::Check { sql, .. } if sql == "SELECT 1 FROM \"t\" WHERE \"a\" IS NULL LIMIT 1"));
+    assert!(
+        matches!(&steps[0], DdlStep::Check { sql, .. } if sql == "SELECT 1 FROM \"t\" WHERE \"a\" IS NULL LIMIT 1")
+    );
     let steps = run(&mut catalog, "ALTER TABLE t ADD COLUMN c int DEFAULT 7 CHECK (c > 1)").expect("steps");
-    assert!(matches!(&steps[..], [Step::Apply(_), Step::Check { .. }, Step::Apply(_)]));
+    assert!(matches!(&steps[..], [DdlStep::Apply(_), DdlStep::Check { .. }, DdlStep::Apply(_)]));
     assert_eq!(
         catalog.table("t").expect("t").columns.iter().find(|c| c.name == "c").expect("c").missing,
         Value::Int4(7)
@@ -112,7 +114,7 @@ fn constraints_are_checked_before_they_are_added() {
 }
 
 #[test]
-fn tables_of_a_cluster_have_fragments_for_nodes_to_come() {
+fn cluster_tables_default_to_many_fragments() {
     let mut catalog = Catalog::initial();
     let fragments = |catalog: &Catalog, table: &str| catalog.table(table).map(|t| t.fragments.len());
     run(&mut catalog, "CREATE TABLE alone (a int PRIMARY KEY)").expect("a table");
@@ -135,7 +137,7 @@ fn tables_of_a_cluster_have_fragments_for_nodes_to_come() {
 const SITE: &str = "CREATE SITE pg ENGINE postgres OPTIONS (url 'postgres://app@h/d');";
 
 #[test]
-fn adopted_tables() {
+fn binds_adopted_tables() {
     let mut catalog = Catalog::initial();
     run(&mut catalog, SITE).expect("a site");
     let steps = run(
@@ -146,7 +148,7 @@ fn adopted_tables() {
     )
     .expect("tables");
     // The existing rows must satisfy the CHECK.
-    assert!(matches!(&steps[1], Step::Check { sql, .. } if sql.contains("NOT (n > 0)")), "{steps:?}");
+    assert!(matches!(&steps[1], DdlStep::Check { sql, .. } if sql.contains("NOT (n > 0)")), "{steps:?}");
     let adopted = |table: &str| {
         let fragments = &catalog.table(table).expect("the table exists").fragments;
         fragments.iter().flat_map(|f| f.adopted.values().cloned()).collect::<Vec<_>>()
@@ -164,12 +166,12 @@ fn adopted_tables() {
             ErrorKind::InvalidTableDefinition,
         ),
     ] {
-        assert_eq!(refused(&catalog, sql).0, kind, "{sql}");
+        assert_eq!(rejection(&catalog, sql).0, kind, "{sql}");
     }
 }
 
 #[test]
-fn imported_schemas() {
+fn imports_foreign_schema() {
     use crate::pg::parse::Chosen;
     use atoll_model::{NewSequence, SqlType};
     use atoll_ports::site::{SiteColumn, SiteTable};
@@ -222,7 +224,7 @@ fn imported_schemas() {
     let bound =
         import(&catalog, Chosen::AllBut(names(&["c", "d", "e"]))).expect("the remaining tables can be imported");
     for step in bound.steps {
-        let Step::Apply(command) = step else { panic!("{step:?}") };
+        let DdlStep::Apply(command) = step else { panic!("{step:?}") };
         catalog = catalog.apply(&command).expect("the catalog accepts the command");
     }
     let (a, b) = (catalog.table("a").expect("a"), catalog.table("b").expect("b"));

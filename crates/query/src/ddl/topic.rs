@@ -1,14 +1,14 @@
 //! Binds DDL for topics and their consumers.
 
 use super::options::TableOptions;
-use super::{Binder, Bound, Step, options, quoted};
+use super::{Binder, BoundDdl, DdlStep, options, quoted};
 use crate::pg::parse::{Again, CreateConsumer, CreateTable, PartitionKind, TableKind};
 use atoll_model::{BrokerTopic, CatalogCommand, Consumer, EVENT_ID, Error, ErrorKind, NewTable, Result, SiteEngine};
 
 /// Binds CREATE TOPIC at a broker. The topic's table stores no rows, so it has no key.
-pub(super) fn at_broker(table: NewTable, broker: BrokerTopic, retention: Option<u64>) -> Bound {
+pub(super) fn at_broker(table: NewTable, broker: BrokerTopic, retention: Option<u64>) -> BoundDdl {
     let table = Box::new(NewTable { primary_key: None, fragments: Some(1), ..table });
-    Bound::one("CREATE TOPIC", CatalogCommand::CreateTopic { table, retention, broker: Some(Box::new(broker)) })
+    BoundDdl::single("CREATE TOPIC", CatalogCommand::CreateTopic { table, retention, broker: Some(Box::new(broker)) })
 }
 
 impl Binder<'_> {
@@ -47,8 +47,8 @@ impl Binder<'_> {
         Ok(Some(BrokerTopic { site, name, partitions, key, ignores_unknown_fields }))
     }
 
-    pub(super) fn alter_topic(&self, name: &str, changes: &[(String, String)]) -> Result<Bound> {
-        let mut bound = Bound::of("ALTER TOPIC");
+    pub(super) fn alter_topic(&self, name: &str, changes: &[(String, String)]) -> Result<BoundDdl> {
+        let mut bound = BoundDdl::empty("ALTER TOPIC");
         if let Some((option, _)) =
             changes.iter().find(|(option, _)| option != "retention" && option != "unknown_fields")
         {
@@ -65,8 +65,8 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    pub(super) fn drop_topics(&self, names: &[String], if_exists: bool, cascade: bool) -> Result<Bound> {
-        let mut bound = Bound::of("DROP TOPIC");
+    pub(super) fn drop_topics(&self, names: &[String], if_exists: bool, cascade: bool) -> Result<BoundDdl> {
+        let mut bound = BoundDdl::empty("DROP TOPIC");
         for name in names {
             if self.catalog.is_topic(name) {
                 bound.apply(CatalogCommand::DropTable { name: name.clone(), cascade });
@@ -82,36 +82,39 @@ impl Binder<'_> {
     }
 
     /// Binds CREATE CONSUMER. The caller validates the consumer's statements before applying the result.
-    pub(super) fn create_consumer(&self, new: &CreateConsumer) -> Result<Bound> {
+    pub(super) fn create_consumer(&self, new: &CreateConsumer) -> Result<BoundDdl> {
         let definition = Box::new(new.definition()?);
         let depends_on = self.relations_named(definition.statements.iter().map(String::as_str))?;
         let is_new = self.catalog.consumer(&definition.name).is_none();
         let (waiting, topic) = (quoted(&definition.waiting()), quoted(&definition.topic));
-        let at_broker = self.catalog.table(&definition.topic).and_then(|topic| self.catalog.at_broker(topic.id));
+        let at_broker = self.catalog.table(&definition.topic).and_then(|topic| self.catalog.broker_topic(topic.id));
         let replace = new.replace;
         let mut bound =
-            Bound::one("CREATE CONSUMER", CatalogCommand::CreateConsumer { definition, depends_on, replace });
+            BoundDdl::single("CREATE CONSUMER", CatalogCommand::CreateConsumer { definition, depends_on, replace });
         if is_new && at_broker.is_none() {
-            bound.steps.push(Step::Run(format!("INSERT INTO {waiting} SELECT {EVENT_ID} FROM {topic}")));
+            bound.steps.push(DdlStep::Run(format!("INSERT INTO {waiting} SELECT {EVENT_ID} FROM {topic}")));
         }
         Ok(bound)
     }
 
-    pub(super) fn alter_consumer(&self, name: &str, again: &Again) -> Result<Bound> {
+    pub(super) fn alter_consumer(&self, name: &str, again: &Again) -> Result<BoundDdl> {
         let consumer = self.consumer(name)?;
         let definition = &consumer.definition;
         let (waiting, rejected) = (quoted(&definition.waiting()), quoted(&definition.rejected()));
         // Use one statement, so that events dead-lettered concurrently are not lost.
-        let wait_again = format!(
+        let requeue_rejected = format!(
             "WITH again AS (DELETE FROM {rejected} RETURNING {EVENT_ID}) \
              INSERT INTO {waiting} SELECT {EVENT_ID} FROM again ON CONFLICT DO NOTHING"
         );
-        let mut bound = Bound::of("ALTER CONSUMER");
-        let statements = match (again, self.catalog.at_broker(consumer.topic)) {
-            (Again::Rejected, None) => vec![wait_again],
+        let mut bound = BoundDdl::empty("ALTER CONSUMER");
+        let statements = match (again, self.catalog.broker_topic(consumer.topic)) {
+            (Again::Rejected, None) => vec![requeue_rejected],
             (Again::All, None) => {
                 let topic = quoted(&definition.topic);
-                vec![wait_again, format!("INSERT INTO {waiting} SELECT {EVENT_ID} FROM {topic} ON CONFLICT DO NOTHING")]
+                vec![
+                    requeue_rejected,
+                    format!("INSERT INTO {waiting} SELECT {EVENT_ID} FROM {topic} ON CONFLICT DO NOTHING"),
+                ]
             }
             (Again::From(_), None) => {
                 let message =
@@ -124,8 +127,8 @@ impl Binder<'_> {
             (Again::From(offsets), Some(_)) => {
                 // The check passes if the consumer has not contacted the broker yet, because its partitions are then
                 // unknown.
-                bound.steps.extend(offsets.iter().map(|(partition, _)| Step::Check {
-                    of: vec![],
+                bound.steps.extend(offsets.iter().map(|(partition, _)| DdlStep::Check {
+                    locked_tables: vec![],
                     sql: format!("SELECT 1 FROM {waiting} HAVING max(partition) < {partition}"),
                     error: Error::new(ErrorKind::UndefinedObject, format!("partition {partition} does not exist")),
                 }));
@@ -139,15 +142,15 @@ impl Binder<'_> {
                 offsets.iter().map(seek).collect()
             }
         };
-        bound.steps.extend(statements.into_iter().map(Step::Run));
+        bound.steps.extend(statements.into_iter().map(DdlStep::Run));
         Ok(bound)
     }
 
-    pub(super) fn drop_consumer(&self, name: &str, if_exists: bool) -> Bound {
+    pub(super) fn drop_consumer(&self, name: &str, if_exists: bool) -> BoundDdl {
         if if_exists && self.catalog.consumer(name).is_none() {
-            return Bound::skipped("DROP CONSUMER", "00000", format!("consumer {name} does not exist, skipping"));
+            return BoundDdl::skipped("DROP CONSUMER", "00000", format!("consumer {name} does not exist, skipping"));
         }
-        Bound::one("DROP CONSUMER", CatalogCommand::DropConsumer { name: name.to_owned() })
+        BoundDdl::single("DROP CONSUMER", CatalogCommand::DropConsumer { name: name.to_owned() })
     }
 
     fn consumer(&self, name: &str) -> Result<&Consumer> {

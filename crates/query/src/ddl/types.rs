@@ -87,20 +87,20 @@ fn invalid(message: impl Into<String>) -> Error {
 /// Returns the types in a statement whose fractional-second precision exceeds the maximum, formatted for the warning.
 pub fn reduced_digits(statement: &Statement) -> Vec<String> {
     let mut found = vec![];
-    let mut look = |name: &DataType| found.extend(reduced(name));
+    let mut visit = |name: &DataType| found.extend(reduced(name));
     match statement {
-        Statement::CreateTable(create) => create.columns.iter().for_each(|c| look(&c.data_type)),
+        Statement::CreateTable(create) => create.columns.iter().for_each(|c| visit(&c.data_type)),
         Statement::Sql(ast) => {
             if let Ast::AlterTable(alter) = ast.as_ref() {
                 for operation in &alter.operations {
                     if let AlterTableOperation::AddColumn { column_def, .. } = operation {
-                        look(&column_def.data_type);
+                        visit(&column_def.data_type);
                     }
                 }
             }
             let _ = syntax::expressions(ast.as_ref(), |e| {
                 if let Expr::Cast { data_type, .. } | Expr::TypedString(TypedString { data_type, .. }) = e {
-                    look(data_type);
+                    visit(data_type);
                 }
                 ControlFlow::Continue(())
             });
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn digits_that_there_are_not_are_told() -> Result<()> {
+    fn reports_excess_fractional_precision() -> Result<()> {
         assert_eq!(reduced("SELECT 1::timestamp(6), time(0) '1:00' FROM t")?, Vec::<String>::new());
         assert_eq!(
             reduced("CREATE TABLE t (a timestamp(7), b time(9)[], c timestamptz(6))")?,

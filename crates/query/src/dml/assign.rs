@@ -48,7 +48,7 @@ pub(crate) fn parameter(value: Value, from: &SqlType, to: &SqlType, zone: &Zone)
 ///
 /// # Errors
 /// See [`convert`]. Fails if the types are not comparable.
-pub(crate) fn equal(value: &Value, from: &SqlType, to: &SqlType, zone: &Zone) -> Result<Option<Value>> {
+pub(crate) fn convert_exact(value: &Value, from: &SqlType, to: &SqlType, zone: &Zone) -> Result<Option<Value>> {
     let read;
     let (value, from) = match (value, to) {
         (Value::Text(text), SqlType::Char(_)) => (Value::Text(text.trim_end_matches(' ').to_owned()), from),
@@ -127,16 +127,16 @@ pub(crate) fn convert(value: Value, from: &SqlType, to: &SqlType, zone: &Zone) -
         }
         // Convert to local time in the session time zone.
         (SqlType::Date | SqlType::Timestamp(_) | SqlType::Time(_), Value::TimestampTz(t)) => {
-            convert(Value::Timestamp(zone.local(t)), &SqlType::Timestamp(None), to, zone)?
+            convert(Value::Timestamp(zone.to_local(t)), &SqlType::Timestamp(None), to, zone)?
         }
         (SqlType::Date, Value::Timestamp(t)) => {
             Value::Date(i32::try_from(t.div_euclid(MICROS_PER_DAY)).map_err(|_| out_of_range(to))?)
         }
         (SqlType::TimestampTz(digits), Value::Timestamp(t)) => {
-            Value::TimestampTz(round_timestamp(zone.moment(t), *digits)?)
+            Value::TimestampTz(round_timestamp(zone.to_instant(t), *digits)?)
         }
         (SqlType::Timestamp(_), Value::Date(d)) => Value::Timestamp(midnight(d)?),
-        (SqlType::TimestampTz(_), Value::Date(d)) => Value::TimestampTz(zone.moment(midnight(d)?)),
+        (SqlType::TimestampTz(_), Value::Date(d)) => Value::TimestampTz(zone.to_instant(midnight(d)?)),
         (SqlType::Time(digits), Value::Timestamp(t)) => Value::Time(round_time(t.rem_euclid(MICROS_PER_DAY), *digits)),
         // Text can come from an untyped literal or parameter, so parse it as the target type.
         (_, Value::Text(t)) => match text::parse_in(to, &t, zone)? {
@@ -217,14 +217,14 @@ mod tests {
     }
 
     #[test]
-    fn integers_keep_to_their_width() {
+    fn rejects_integers_out_of_range() {
         assert_eq!(convert(Value::Int8(7), &SqlType::Int8, &SqlType::Int4).ok(), Some(Value::Int4(7)));
         let error = convert(Value::Int8(1 << 40), &SqlType::Int8, &SqlType::Int4).expect_err("too wide");
         assert_eq!(error.kind(), ErrorKind::NumericOutOfRange);
     }
 
     #[test]
-    fn numerics_round_to_the_scale_and_refuse_what_does_not_fit() {
+    fn rounds_numerics_to_scale_and_rejects_overflow() {
         let ty = SqlType::Numeric(Some((5, 2)));
         assert_eq!(convert(Value::Numeric(12345, 3), &ty, &ty).ok(), Some(Value::Numeric(1235, 2)));
         let error = convert(Value::Int4(1000), &SqlType::Int4, &ty).expect_err("four digits before the point");
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn varchar_refuses_what_is_too_long_but_for_spaces() {
+    fn varchar_rejects_excess_length_except_trailing_spaces() {
         let ty = SqlType::Varchar(Some(3));
         assert_eq!(convert(Value::Text("abc  ".into()), &SqlType::Text, &ty).ok(), Some(Value::Text("abc".into())));
         let error = convert(Value::Text("abcd".into()), &SqlType::Text, &ty).expect_err("four characters");
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn times_round_to_the_digits_of_the_column() {
+    fn rounds_times_to_column_precision() {
         let to = |value: &Value, from: &SqlType, to: &SqlType| convert(value.clone(), from, to).ok();
         let (plain, whole) = (SqlType::Timestamp(None), SqlType::Timestamp(Some(0)));
         let value = Value::Timestamp(1_700_000_000_500_000);
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_read_as_the_columns_type() {
+    fn parses_text_as_column_type() {
         assert_eq!(
             convert(Value::Text("1970-01-02".into()), &SqlType::Text, &SqlType::Date).ok(),
             Some(Value::Date(1))

@@ -3,7 +3,7 @@
 use super::assign::assign;
 use super::insert::is_default;
 use super::returning::Returning;
-use super::{Changed, check_rows, column_position, defaults, quote, refuse_generated_always, target};
+use super::{DmlResult, check_rows, column_position, defaults, quote, reject_generated_always, target};
 use crate::session::context::{self, StatementContext};
 use crate::session::locking;
 use crate::syntax::fold;
@@ -28,9 +28,9 @@ const MAX_RETRIES: u32 = 100;
 ///
 /// # Errors
 /// Any error from evaluation, locking, constraint checks or writing.
-pub(crate) async fn update(cx: &StatementContext, statement: &Update, with: Option<&With>) -> Result<Changed> {
+pub(crate) async fn update(cx: &StatementContext, statement: &Update, with: Option<&With>) -> Result<DmlResult> {
     let catalog = cx.txn.catalog();
-    let (search, returning, assignments) = of_update(&catalog, statement, with)?;
+    let (search, returning, assignments) = bind_update(&catalog, statement, with)?;
     let table = search.table.clone();
     let mut found = search.run(cx).await?;
 
@@ -49,7 +49,7 @@ pub(crate) async fn update(cx: &StatementContext, statement: &Update, with: Opti
     }
     let defaulted: Vec<usize> = assignments.iter().filter(|(_, e)| e.is_none()).map(|(at, _)| *at).collect();
     defaults::fill(cx, &table, &mut new_rows, &defaulted).await?;
-    super::as_stored(&table, &mut new_rows);
+    super::normalize_rows(&table, &mut new_rows);
     check_rows(cx, &table, &new_rows)?;
     let extra = found.take_extra(width + search.values.len());
     let changes = found
@@ -63,31 +63,31 @@ pub(crate) async fn update(cx: &StatementContext, statement: &Update, with: Opti
         .collect();
     cx.txn.write(&table, changes).await?;
     let returned = project(cx, &search, returning.as_ref(), &found.schema, &new_rows, &extra)?;
-    Ok(Changed { rows: new_rows.len() as u64, returned })
+    Ok(DmlResult { rows: new_rows.len() as u64, returned })
 }
 
 /// Runs a DELETE. `with` is the enclosing WITH clause, if any.
 ///
 /// # Errors
 /// Any error from evaluation, locking, foreign key checks or writing.
-pub(crate) async fn delete(cx: &StatementContext, statement: &Delete, with: Option<&With>) -> Result<Changed> {
+pub(crate) async fn delete(cx: &StatementContext, statement: &Delete, with: Option<&With>) -> Result<DmlResult> {
     let catalog = cx.txn.catalog();
-    let (search, returning) = of_delete(&catalog, statement, with)?;
+    let (search, returning) = bind_delete(&catalog, statement, with)?;
     let mut found = search.run(cx).await?;
     let extra = found.take_extra(search.table.columns.len());
     let rows = found.rows;
     cx.txn.write(&search.table, rows.iter().cloned().map(RowChange::Delete).collect()).await?;
     let returned = project(cx, &search, returning.as_ref(), &found.schema, &rows, &extra)?;
-    Ok(Changed { rows: rows.len() as u64, returned })
+    Ok(DmlResult { rows: rows.len() as u64, returned })
 }
 
 type Assignments = Vec<(usize, Option<Expr>)>;
 
-fn of_update(
+fn bind_update(
     catalog: &Catalog,
     statement: &Update,
     with: Option<&With>,
-) -> Result<(Search, Option<Returning>, Assignments)> {
+) -> Result<(TargetQuery, Option<Returning>, Assignments)> {
     if statement.limit.is_some() || !statement.order_by.is_empty() {
         return Err(Error::new(ErrorKind::Syntax, "ORDER BY and LIMIT are not allowed in UPDATE"));
     }
@@ -98,7 +98,7 @@ fn of_update(
     };
     let assignments = bind_assignments(&table, &statement.assignments)?;
     let returning = Returning::of(statement.returning.as_deref(), &table, &alias, &names_of(from))?;
-    let search = Search {
+    let search = TargetQuery {
         with: with.map(ToString::to_string),
         table,
         alias,
@@ -110,7 +110,7 @@ fn of_update(
     Ok((search, returning, assignments))
 }
 
-fn of_delete(catalog: &Catalog, statement: &Delete, with: Option<&With>) -> Result<(Search, Option<Returning>)> {
+fn bind_delete(catalog: &Catalog, statement: &Delete, with: Option<&With>) -> Result<(TargetQuery, Option<Returning>)> {
     let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &statement.from;
     let [from] = from.as_slice() else {
         return Err(Error::new(
@@ -124,7 +124,7 @@ fn of_delete(catalog: &Catalog, statement: &Delete, with: Option<&With>) -> Resu
     let (table, alias) = target_of(catalog, from)?;
     let using = statement.using.as_deref().unwrap_or_default();
     let returning = Returning::of(statement.returning.as_deref(), &table, &alias, &names_of(using))?;
-    let search = Search {
+    let search = TargetQuery {
         with: with.map(ToString::to_string),
         table,
         alias,
@@ -140,10 +140,14 @@ fn of_delete(catalog: &Catalog, statement: &Delete, with: Option<&With>) -> Resu
 ///
 /// # Errors
 /// Any error from resolving names.
-pub(crate) fn search_of(catalog: &Catalog, statement: &Ast, with: Option<&With>) -> Result<Option<(String, String)>> {
+pub(crate) fn target_query_sql(
+    catalog: &Catalog,
+    statement: &Ast,
+    with: Option<&With>,
+) -> Result<Option<(String, String)>> {
     let search = match statement {
-        Ast::Update(statement) => of_update(catalog, statement, with)?.0,
-        Ast::Delete(statement) => of_delete(catalog, statement, with)?.0,
+        Ast::Update(statement) => bind_update(catalog, statement, with)?.0,
+        Ast::Delete(statement) => bind_delete(catalog, statement, with)?.0,
         _ => return Ok(None),
     };
     Ok(Some((search.sql(), search.table.name.clone())))
@@ -161,10 +165,10 @@ pub(crate) async fn returned_columns(
 ) -> Result<Vec<ResultColumn>> {
     let (search, returning) = match statement {
         Ast::Update(statement) => {
-            let (search, returning, _) = of_update(catalog, statement, with)?;
+            let (search, returning, _) = bind_update(catalog, statement, with)?;
             (search, returning)
         }
-        Ast::Delete(statement) => of_delete(catalog, statement, with)?,
+        Ast::Delete(statement) => bind_delete(catalog, statement, with)?,
         _ => return Ok(vec![]),
     };
     let Some(returning) = returning else { return Ok(vec![]) };
@@ -188,7 +192,7 @@ type Returned = Option<(Vec<ResultColumn>, Vec<Row>)>;
 
 fn project(
     cx: &StatementContext,
-    search: &Search,
+    search: &TargetQuery,
     returning: Option<&Returning>,
     schema: &SchemaRef,
     rows: &[Row],
@@ -213,7 +217,7 @@ fn target_of(catalog: &Catalog, from: &TableWithJoins) -> Result<(Arc<Table>, St
         ));
     }
     let table = target(catalog, name)?;
-    if catalog.at_broker(table.id).is_some() {
+    if catalog.broker_topic(table.id).is_some() {
         let message =
             format!("cannot update or delete events of topic \"{}\" because it is stored at a broker", table.name);
         return Err(Error::new(ErrorKind::WrongObjectType, message));
@@ -225,7 +229,7 @@ fn target_of(catalog: &Catalog, from: &TableWithJoins) -> Result<(Arc<Table>, St
 /// Returns the names or aliases of the tables in FROM or USING.
 fn names_of(from: &[TableWithJoins]) -> Vec<String> {
     let mut factors = vec![];
-    from.iter().for_each(|f| locking::collect(f, &mut factors));
+    from.iter().for_each(|f| locking::collect_from_items(f, &mut factors));
     factors.into_iter().filter_map(locking::alias_of).collect()
 }
 
@@ -256,7 +260,7 @@ pub(super) fn bind_assignments(table: &Table, assignments: &[Assignment]) -> Res
         }
         let default = is_default(value);
         if !default {
-            refuse_generated_always(&table.columns[at])?;
+            reject_generated_always(&table.columns[at])?;
         }
         bound.push((at, (!default).then(|| value.clone())));
         Ok(())
@@ -284,7 +288,7 @@ pub(super) fn bind_assignments(table: &Table, assignments: &[Assignment]) -> Res
 
 /// Extracts the value at index `at` from `(…) = ROW (…)` or `(…) = (SELECT …)`.
 fn nth(value: &Expr, at: usize, count: usize) -> Result<Expr> {
-    let differ = || Error::new(ErrorKind::Syntax, "number of columns does not match number of values");
+    let count_mismatch = || Error::new(ErrorKind::Syntax, "number of columns does not match number of values");
     match value {
         Expr::Nested(inner) if count == 1 => Ok(inner.as_ref().clone()),
         Expr::Function(f) if f.name.to_string().eq_ignore_ascii_case("row") => match &f.args {
@@ -292,7 +296,7 @@ fn nth(value: &Expr, at: usize, count: usize) -> Result<Expr> {
                 FunctionArg::Unnamed(FunctionArgExpr::Expr(e)) => Ok(e.clone()),
                 other => Err(Error::new(ErrorKind::Syntax, format!("invalid ROW element {other}"))),
             },
-            _ => Err(differ()),
+            _ => Err(count_mismatch()),
         },
         Expr::Subquery(query) => {
             let mut query = query.clone();
@@ -309,7 +313,7 @@ fn nth(value: &Expr, at: usize, count: usize) -> Result<Expr> {
                             .hint("List the columns explicitly."));
                     }
                     if select.projection.len() != count {
-                        return Err(differ());
+                        return Err(count_mismatch());
                     }
                     select.projection = vec![select.projection.swap_remove(at)];
                     Ok(Expr::Subquery(query))
@@ -326,7 +330,7 @@ fn nth(value: &Expr, at: usize, count: usize) -> Result<Expr> {
 }
 
 /// The query that finds the rows to change and the values to set.
-struct Search {
+struct TargetQuery {
     with: Option<String>,
     table: Arc<Table>,
     alias: String,
@@ -337,15 +341,15 @@ struct Search {
     extra: Vec<String>,
 }
 
-/// The result of a [`Search`]: complete rows of the table, each followed by the new values and the extra RETURNING
+/// The result of a [`TargetQuery`]: complete rows of the table, each followed by the new values and the extra RETURNING
 /// values, and the type of every column.
-struct Found {
+struct TargetRows {
     schema: SchemaRef,
     types: Vec<SqlType>,
     rows: Vec<Row>,
 }
 
-impl Found {
+impl TargetRows {
     /// Splits off the values that only RETURNING needs.
     fn take_extra(&mut self, from: usize) -> Vec<Vec<Value>> {
         if self.types.len() == from {
@@ -355,10 +359,10 @@ impl Found {
     }
 }
 
-impl Search {
+impl TargetQuery {
     /// Finds and locks the target rows. The result reflects their latest committed versions, which no other transaction
     /// can then change.
-    async fn run(&self, cx: &StatementContext) -> Result<Found> {
+    async fn run(&self, cx: &StatementContext) -> Result<TargetRows> {
         cx.txn.lock_table(&self.table, TableLock::Write).await?;
         let sql = self.sql();
         for _ in 0..MAX_RETRIES {
@@ -366,7 +370,7 @@ impl Search {
             let rows = self.distinct(rows);
             if !self.lock(cx, &rows).await? {
                 let types = context::types_of(&schema)?;
-                return Ok(Found { schema, types, rows });
+                return Ok(TargetRows { schema, types, rows });
             }
             cx.txn.begin_statement().await?;
         }

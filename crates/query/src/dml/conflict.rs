@@ -4,7 +4,7 @@
 //! transaction can create a conflict between the lookup and the write.
 
 use super::assign::assign;
-use super::{carried, check_rows, column_position, evaluate, params};
+use super::{check_rows, column_position, evaluate, params, row_types_and_schema};
 use crate::rows;
 use crate::session::context::StatementContext;
 use crate::syntax::fold;
@@ -124,7 +124,7 @@ impl Plan {
                         }
                         if let Some(mut new) = update.apply(table, &old, &row, cx.zone())? {
                             super::defaults::fill(cx, table, std::slice::from_mut(&mut new), &update.defaulted).await?;
-                            super::as_stored(table, std::slice::from_mut(&mut new));
+                            super::normalize_rows(table, std::slice::from_mut(&mut new));
                             check_rows(cx, table, std::slice::from_ref(&new))?;
                             cx.txn.write(table, vec![RowChange::Update { old, new: new.clone() }]).await?;
                             affected.push(new);
@@ -158,10 +158,10 @@ impl Update {
         update: &datafusion::sql::sqlparser::ast::DoUpdate,
         alias: &str,
     ) -> Result<Update> {
-        let (types, one) = carried(table);
+        let (types, one) = row_types_and_schema(table);
         let old = alias;
-        let (there, proposed) = (rows::under_name(old, &one)?, rows::under_name("excluded", &one)?);
-        let df_schema = there.join(&proposed).map_err(crate::read::map_error)?;
+        let (existing, proposed) = (rows::qualified_schema(old, &one)?, rows::qualified_schema("excluded", &one)?);
+        let df_schema = existing.join(&proposed).map_err(crate::read::map_error)?;
         // An unqualified column refers to the existing row, so qualify it before binding.
         let bind = |expr: &datafusion::sql::sqlparser::ast::Expr| {
             let mut expr = qualify(expr.clone(), table, old);

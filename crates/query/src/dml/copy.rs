@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// Rows per write. Small enough that the allocator reuses the row vectors instead of mapping and unmapping memory for
 /// each write.
-const AT_ONCE: usize = 4096;
+const WRITE_CHUNK_ROWS: usize = 4096;
 
 /// Writes the rows of a COPY in the statement's transaction.
 pub(crate) struct CopySink {
@@ -34,7 +34,7 @@ impl CopySink {
 
     async fn write(&mut self, given: Vec<Row>) -> Result<()> {
         self.cx.check_cancelled()?;
-        let rows: Vec<Row> = if self.whole() {
+        let rows: Vec<Row> = if self.has_all_columns() {
             given
         } else {
             let mut rows: Vec<Row> = given
@@ -56,7 +56,7 @@ impl CopySink {
     }
 
     /// Returns true if the input has all columns of the table in order, so no defaults are needed.
-    fn whole(&self) -> bool {
+    fn has_all_columns(&self) -> bool {
         self.missing.is_empty() && self.positions.iter().enumerate().all(|(i, p)| i == *p)
     }
 }
@@ -65,8 +65,8 @@ impl CopySink {
 impl RowSink for CopySink {
     async fn push(&mut self, batch: RecordBatch) -> Result<()> {
         let types = self.types.clone();
-        let mut parts = (0..batch.num_rows()).step_by(AT_ONCE).map(|at| {
-            let part = batch.slice(at, AT_ONCE.min(batch.num_rows() - at));
+        let mut parts = (0..batch.num_rows()).step_by(WRITE_CHUNK_ROWS).map(|at| {
+            let part = batch.slice(at, WRITE_CHUNK_ROWS.min(batch.num_rows() - at));
             let types = types.clone();
             tokio::spawn(async move { rows::from_batch(&part, &types) })
         });

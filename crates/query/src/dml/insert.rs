@@ -2,7 +2,7 @@
 
 use super::assign::assign;
 use super::returning::Returning;
-use super::{Changed, check_rows, column_position, conflict, defaults, params, refuse_generated_always, target};
+use super::{DmlResult, check_rows, column_position, conflict, defaults, params, reject_generated_always, target};
 use crate::pg::SessionAccess;
 use crate::pg::parse::Overriding;
 use crate::session::context::StatementContext;
@@ -17,13 +17,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// Rows per write call. Bounds the memory that `INSERT … SELECT` and COPY use in addition to the write set.
-const CHUNK: usize = 8192;
+const WRITE_CHUNK_ROWS: usize = 8192;
 
 /// Runs an INSERT with the parameters in `cx`. `with` is the enclosing WITH clause, if any.
 ///
 /// # Errors
 /// Any error from evaluation, constraint checks or writing.
-pub(crate) async fn insert(cx: &StatementContext, statement: &Insert, with: Option<&With>) -> Result<Changed> {
+pub(crate) async fn insert(cx: &StatementContext, statement: &Insert, with: Option<&With>) -> Result<DmlResult> {
     let TableObject::TableName(name) = &statement.table else {
         return Err(Error::unsupported("target of INSERT must be a table"));
     };
@@ -40,16 +40,16 @@ pub(crate) async fn insert(cx: &StatementContext, statement: &Insert, with: Opti
     let overriding = Overriding::of(statement);
     let mut source = Source::read(cx, &table, &positions, statement, with).await?;
     if overriding == Some(Overriding::User) {
-        source.defaults.take_identities(&table);
+        source.defaults.override_identities(&table);
     }
     let on_conflict = match &statement.on {
         None => None,
-        Some(OnInsert::OnConflict(on)) => Some(conflict::Plan::bind(cx, &table, on, &name_of(statement, &table))?),
+        Some(OnInsert::OnConflict(on)) => Some(conflict::Plan::bind(cx, &table, on, &target_alias(statement, &table))?),
         Some(_) => return Err(Error::new(ErrorKind::Syntax, "ON DUPLICATE KEY is not supported; use ON CONFLICT")),
     };
     let mut rows = source.rows;
     source.defaults.fill(cx, &table, &mut rows).await?;
-    super::as_stored(&table, &mut rows);
+    super::normalize_rows(&table, &mut rows);
     let affected = match on_conflict {
         None => {
             insert_rows(cx, &table, &rows).await?;
@@ -57,13 +57,13 @@ pub(crate) async fn insert(cx: &StatementContext, statement: &Insert, with: Opti
         }
         Some(plan) => plan.run(cx, &table, rows).await?,
     };
-    let returning = Returning::of(statement.returning.as_deref(), &table, &name_of(statement, &table), &[])?;
+    let returning = Returning::of(statement.returning.as_deref(), &table, &target_alias(statement, &table), &[])?;
     let returned = returning.map(|r| r.project(cx, &table, &affected, None)).transpose()?;
-    Ok(Changed { rows: affected.len() as u64, returned })
+    Ok(DmlResult { rows: affected.len() as u64, returned })
 }
 
 /// Returns the name or alias by which ON CONFLICT and RETURNING refer to the table.
-fn name_of(statement: &Insert, table: &Table) -> String {
+fn target_alias(statement: &Insert, table: &Table) -> String {
     statement.table_alias.as_ref().map_or_else(|| table.name.clone(), |a| fold(&a.alias))
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn returned_columns(
 ) -> Result<Vec<ResultColumn>> {
     let TableObject::TableName(name) = &statement.table else { return Ok(vec![]) };
     let table = target(catalog, name)?;
-    let returning = Returning::of(statement.returning.as_deref(), &table, &name_of(statement, &table), &[])?;
+    let returning = Returning::of(statement.returning.as_deref(), &table, &target_alias(statement, &table), &[])?;
     returning.map_or(Ok(vec![]), |r| r.columns(state, &table, None))
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn returned_columns(
 /// Any error from constraint checks or writing.
 pub(crate) async fn insert_rows(cx: &StatementContext, table: &Arc<Table>, rows: &[Row]) -> Result<()> {
     check_rows(cx, table, rows)?;
-    for chunk in rows.chunks(CHUNK) {
+    for chunk in rows.chunks(WRITE_CHUNK_ROWS) {
         cx.txn.write(table, chunk.iter().cloned().map(RowChange::Insert).collect()).await?;
     }
     Ok(())
@@ -124,7 +124,7 @@ struct Defaults {
 
 impl Defaults {
     /// Makes identity columns use their sequence and ignore any supplied value.
-    fn take_identities(&mut self, table: &Table) {
+    fn override_identities(&mut self, table: &Table) {
         for (at, column) in table.columns.iter().enumerate() {
             if column.generated.is_some() && !self.all.contains(&at) {
                 self.all.push(at);
@@ -162,25 +162,25 @@ impl Source {
             let defaults = Defaults { all: (0..width).collect(), single: vec![] };
             return Ok(Source { rows: vec![vec![Value::Null; width]], defaults });
         };
-        let with = super::with::joined(with, query.with.as_ref())?;
+        let with = super::with::merge_with_clauses(with, query.with.as_ref())?;
         let plain = query.order_by.is_none() && query.limit_clause.is_none();
         let (given, source) = match query.body.as_ref() {
             SetExpr::Values(values) if plain => {
                 let lists: Vec<&Vec<Expr>> = values.rows.iter().map(|r| &r.content).collect();
                 let given = lists.first().map_or(0, |r| r.len());
-                count(positions, statement, given)?;
+                check_column_count(positions, statement, given)?;
                 let with = with.as_ref().map(ToString::to_string).unwrap_or_default();
-                let refuse = overriding.is_none();
-                (given, Self::from_values(cx, table, &positions[..given], &lists, refuse, &with).await?)
+                let reject_generated = overriding.is_none();
+                (given, Self::from_values(cx, table, &positions[..given], &lists, reject_generated, &with).await?)
             }
             _ => {
                 let mut query = Query { with, ..query.as_ref().clone() };
                 params::substitute(&mut query, &cx.param_types, &cx.params)?;
                 let (types, values) = cx.rows_of_query(query, false).await?;
-                count(positions, statement, types.len())?;
+                check_column_count(positions, statement, types.len())?;
                 for at in &positions[..types.len()] {
                     if overriding.is_none() {
-                        refuse_generated_always(&table.columns[*at])?;
+                        reject_generated_always(&table.columns[*at])?;
                     }
                 }
                 let mut rows = Vec::with_capacity(values.len());
@@ -205,7 +205,7 @@ impl Source {
         table: &Table,
         positions: &[usize],
         lists: &[&Vec<Expr>],
-        refuse_generated: bool,
+        reject_generated: bool,
         with: &str,
     ) -> Result<(Vec<Row>, Vec<(usize, usize)>)> {
         let width = table.columns.len();
@@ -222,15 +222,18 @@ impl Source {
                     single.push((r, *at));
                     continue;
                 }
-                if refuse_generated {
-                    refuse_generated_always(column)?;
+                if reject_generated {
+                    reject_generated_always(column)?;
                 }
-                let given = cx.parameter(expr)?.or_else(|| params::plain_literal(expr)).or_else(|| instant(cx, expr));
+                let given =
+                    cx.parameter(expr)?.or_else(|| params::plain_literal(expr)).or_else(|| evaluate_now(cx, expr));
                 let (ty, value) = match given {
                     Some(typed) => typed,
                     None => {
-                        let (mut types, mut values) =
-                            cx.query_rows(&format!("{with} SELECT {expr}")).await.map_err(|e| about_quotes(e, expr))?;
+                        let (mut types, mut values) = cx
+                            .query_rows(&format!("{with} SELECT {expr}"))
+                            .await
+                            .map_err(|e| add_quoting_hint(e, expr))?;
                         let value = values.pop().and_then(|mut r| r.pop()).unwrap_or(Value::Null);
                         (types.pop().unwrap_or(SqlType::Text), value)
                     }
@@ -244,7 +247,7 @@ impl Source {
 }
 
 /// Adds a hint if an undefined column looks like a MySQL-style string in double quotes.
-fn about_quotes(error: Error, expr: &Expr) -> Error {
+fn add_quoting_hint(error: Error, expr: &Expr) -> Error {
     let mut text = None;
     let _ = syntax::expressions(expr, |part| match part {
         Expr::Identifier(name) if name.quote_style == Some('"') && error.message().contains(&name.value) => {
@@ -262,10 +265,10 @@ fn about_quotes(error: Error, expr: &Expr) -> Error {
 }
 
 /// Maximum number of rows in an INSERT that counts as cheap.
-const FEW: usize = 4;
+const MAX_CHEAP_ROWS: usize = 4;
 
 /// Returns true if an INSERT has only a few rows, and neither its values nor the table's defaults need evaluation.
-pub(crate) fn is_brief(statement: &Insert, catalog: &Catalog) -> bool {
+pub(crate) fn is_cheap(statement: &Insert, catalog: &Catalog) -> bool {
     let TableObject::TableName(name) = &statement.table else { return false };
     let computes = |column: &Column| column.default.as_ref().is_some_and(|default| default.contains('('));
     if target(catalog, name).map_or(true, |table| table.columns.iter().any(computes)) {
@@ -273,19 +276,19 @@ pub(crate) fn is_brief(statement: &Insert, catalog: &Catalog) -> bool {
     }
     let Some(query) = &statement.source else { return false };
     let SetExpr::Values(values) = query.body.as_ref() else { return false };
-    let stands = |expr: &Expr| {
+    let is_simple = |expr: &Expr| {
         params::placeholder(expr).is_some() || params::plain_literal(expr).is_some() || is_default(expr) || is_now(expr)
     };
     let plain = query.with.is_none() && query.order_by.is_none() && query.limit_clause.is_none();
     plain
         && statement.on.is_none()
         && statement.returning.is_none()
-        && values.rows.len() <= FEW
-        && values.rows.iter().all(|row| row.content.iter().all(stands))
+        && values.rows.len() <= MAX_CHEAP_ROWS
+        && values.rows.iter().all(|row| row.content.iter().all(is_simple))
 }
 
 /// Evaluates `now()` and `CURRENT_TIMESTAMP` directly. They are too common to plan each time.
-fn instant(cx: &StatementContext, expr: &Expr) -> Option<(SqlType, Value)> {
+fn evaluate_now(cx: &StatementContext, expr: &Expr) -> Option<(SqlType, Value)> {
     is_now(expr).then(|| (SqlType::TimestampTz(None), Value::TimestampTz(cx.access.transaction_start())))
 }
 
@@ -306,7 +309,7 @@ pub(super) fn is_default(expr: &Expr) -> bool {
     matches!(expr, Expr::Identifier(i) if i.quote_style.is_none() && i.value.eq_ignore_ascii_case("default"))
 }
 
-fn count(positions: &[usize], statement: &Insert, given: usize) -> Result<()> {
+fn check_column_count(positions: &[usize], statement: &Insert, given: usize) -> Result<()> {
     if given > positions.len() {
         return Err(Error::new(ErrorKind::Syntax, "INSERT has more expressions than target columns"));
     }

@@ -16,10 +16,10 @@ pub(crate) mod params;
 pub(crate) mod returning;
 pub(crate) mod with;
 
-pub(crate) use change::{delete, search_of, update};
+pub(crate) use change::{delete, target_query_sql, update};
 pub(crate) use defaults::fill as fill_defaults;
 pub(crate) use insert::{insert, insert_rows};
-pub(crate) use with::{changes_rows, changing, run};
+pub(crate) use with::{changes_rows, dml_body, run};
 
 use crate::pg::parse::Statement;
 use crate::rows;
@@ -34,7 +34,7 @@ use datafusion::sql::sqlparser::ast::{Ident, ObjectName, Statement as Ast, With}
 use std::sync::Arc;
 
 /// The result of a DML statement.
-pub(crate) struct Changed {
+pub(crate) struct DmlResult {
     /// The number of affected rows.
     pub(crate) rows: u64,
     /// The columns and rows of RETURNING.
@@ -58,9 +58,9 @@ pub(crate) async fn returned_columns(
 }
 
 /// Returns true if the statement is as cheap as a keyed statement.
-pub(crate) fn is_brief(statement: &Statement, catalog: &Catalog) -> bool {
+pub(crate) fn is_cheap(statement: &Statement, catalog: &Catalog) -> bool {
     let Statement::Sql(ast) = statement else { return false };
-    matches!(ast.as_ref(), Ast::Insert(insert) if insert::is_brief(insert, catalog))
+    matches!(ast.as_ref(), Ast::Insert(insert) if insert::is_cheap(insert, catalog))
 }
 
 /// Resolves the target table of a DML statement.
@@ -105,7 +105,7 @@ pub(crate) fn column_position(table: &Table, name: &Ident) -> Result<usize> {
 }
 
 /// Normalizes rows to the form in which a leaderless table stores them, so that RETURNING shows the stored values.
-fn as_stored(table: &Table, rows: &mut [Row]) {
+fn normalize_rows(table: &Table, rows: &mut [Row]) {
     if let Some(rules) = atoll_model::leaderless::Rules::of(table) {
         rows.iter_mut().for_each(|row| rules.normalise(row));
     }
@@ -120,9 +120,9 @@ pub(crate) fn check_rows(cx: &StatementContext, table: &Table, rows: &[Row]) -> 
     if table.checks.is_empty() || rows.is_empty() {
         return Ok(());
     }
-    let (types, schema) = carried(table);
+    let (types, schema) = row_types_and_schema(table);
     let batch = rows::to_batch(&schema, &types, rows)?;
-    let df_schema = rows::under_name(&table.name, &schema)?;
+    let df_schema = rows::qualified_schema(&table.name, &schema)?;
     for check in &table.checks {
         let expr = cx.compile_stored(&check.expression, &df_schema)?;
         let array =
@@ -178,7 +178,7 @@ fn failing_row(table: &Table, row: &[Value], zone: &Zone) -> String {
 }
 
 /// Returns the SQL types and Arrow schema of all columns of a table.
-pub(crate) fn carried(table: &Table) -> (Vec<SqlType>, datafusion::arrow::datatypes::SchemaRef) {
+pub(crate) fn row_types_and_schema(table: &Table) -> (Vec<SqlType>, datafusion::arrow::datatypes::SchemaRef) {
     let types = table.columns.iter().map(|c| c.ty.clone()).collect();
     let schema = rows::schema_of(table.columns.iter().map(|c| (c.name.as_str(), &c.ty)));
     (types, schema)
@@ -208,7 +208,7 @@ pub(crate) fn evaluate(
     let mut out: Vec<Row> = vec![Vec::with_capacity(exprs.len()); rows.len()];
     for (column, ty) in columns.into_iter().zip(&out_types) {
         let one = rows::schema_of([("c", ty)]);
-        let column = rows::as_carried(&column, ty)?;
+        let column = rows::cast_to_sql_type(&column, ty)?;
         let batch = datafusion::arrow::array::RecordBatch::try_new(one, vec![column])
             .map_err(|e| Error::internal(e.to_string()))?;
         for (row, mut value) in out.iter_mut().zip(rows::from_batch(&batch, std::slice::from_ref(ty))?) {
@@ -227,7 +227,7 @@ pub(crate) fn quote(name: &str) -> String {
 ///
 /// # Errors
 /// `GeneratedAlways` (428C9).
-pub(crate) fn refuse_generated_always(column: &Column) -> Result<()> {
+pub(crate) fn reject_generated_always(column: &Column) -> Result<()> {
     match column.generated {
         Some(atoll_model::Generated::Always(_)) => Err(Error::new(
             ErrorKind::GeneratedAlways,

@@ -2,7 +2,7 @@
 //!
 //! What an expression takes from other tables (FROM, USING) is computed by the query that finds the rows, and carried beside them.
 
-use super::{carried, evaluate, quote};
+use super::{evaluate, quote, row_types_and_schema};
 use crate::session::context::{self, StatementContext};
 use crate::syntax::{self, fold};
 use atoll_model::{ROW_ID_COLUMN, Result, Row, SqlType, Table, Value};
@@ -161,8 +161,8 @@ impl Returning {
     }
 
     fn compile(&self, table: &Table, carried_columns: Option<&Carried>, compile: &Compiler<'_>) -> Result<Compiled> {
-        let (mut types, own) = carried(table);
-        let mut df_schema = crate::rows::under_name(&self.alias, &own)?;
+        let (mut types, own) = row_types_and_schema(table);
+        let mut df_schema = crate::rows::qualified_schema(&self.alias, &own)?;
         let internal: Vec<String> = match carried_columns {
             None => vec![],
             Some(c) => (0..c.names.len()).map(|at| format!("returned part {at}")).collect(),

@@ -4,7 +4,7 @@
 //! RETURNING. Here they run sequentially, so a statement is accepted only if no part uses a table that another part
 //! modifies. The order is then not observable.
 
-use super::{Changed, delete, insert, update};
+use super::{DmlResult, delete, insert, update};
 use crate::session::context::StatementContext;
 use crate::session::locking::constant_query;
 use crate::syntax::{self, fold};
@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 
 /// Returns the DML statement that forms the body of `query`, if there is one.
-pub(crate) fn changing(query: &Query) -> Option<&Ast> {
+pub(crate) fn dml_body(query: &Query) -> Option<&Ast> {
     match query.body.as_ref() {
         SetExpr::Insert(s) | SetExpr::Update(s) | SetExpr::Delete(s) | SetExpr::Merge(s) => Some(s),
         _ => None,
@@ -26,14 +26,14 @@ pub(crate) fn changing(query: &Query) -> Option<&Ast> {
 
 /// Returns true if the query modifies rows, in its body or in its WITH clause.
 pub(crate) fn changes_rows(query: &Query) -> bool {
-    changing(query).is_some() || query.with.iter().flat_map(|w| &w.cte_tables).any(|cte| changes_rows(&cte.query))
+    dml_body(query).is_some() || query.with.iter().flat_map(|w| &w.cte_tables).any(|cte| changes_rows(&cte.query))
 }
 
 /// Runs a DML statement. Returns its command tag and result.
 ///
 /// # Errors
 /// Any error from the statement.
-pub(crate) async fn run(cx: &StatementContext, ast: &Ast) -> Result<(&'static str, Changed)> {
+pub(crate) async fn run(cx: &StatementContext, ast: &Ast) -> Result<(&'static str, DmlResult)> {
     match ast {
         Ast::Query(query) => {
             check_independent(&cx.txn.catalog(), query)?;
@@ -47,7 +47,7 @@ fn run_one<'a>(
     cx: &'a StatementContext,
     ast: &'a Ast,
     with: Option<&'a With>,
-) -> BoxFuture<'a, Result<(&'static str, Changed)>> {
+) -> BoxFuture<'a, Result<(&'static str, DmlResult)>> {
     Box::pin(async move {
         Ok(match ast {
             Ast::Insert(statement) => ("INSERT 0", insert(cx, statement, with).await?),
@@ -58,30 +58,30 @@ fn run_one<'a>(
     })
 }
 
-async fn run_query(cx: &StatementContext, query: &Query) -> Result<(&'static str, Changed)> {
+async fn run_query(cx: &StatementContext, query: &Query) -> Result<(&'static str, DmlResult)> {
     let mut query = query.clone();
     if let Some(with) = query.with.take() {
-        let mut settled = With { cte_tables: vec![], ..with.clone() };
+        let mut resolved = With { cte_tables: vec![], ..with.clone() };
         for mut cte in with.cte_tables {
-            let Some(statement) = changing(&cte.query) else {
-                settled.cte_tables.push(cte);
+            let Some(statement) = dml_body(&cte.query) else {
+                resolved.cte_tables.push(cte);
                 continue;
             };
-            let scope = joined(Some(&settled), cte.query.with.as_ref())?;
+            let scope = merge_with_clauses(Some(&resolved), cte.query.with.as_ref())?;
             let (_, changed) = run_one(cx, statement, scope.as_ref()).await?;
             // Without RETURNING, the CTE has no result to reference.
             if let Some((columns, rows)) = changed.returned {
                 *cte.query = returned_query(&columns, &rows)?;
-                settled.cte_tables.push(cte);
+                resolved.cte_tables.push(cte);
             }
         }
-        query.with = (!settled.cte_tables.is_empty()).then_some(settled);
+        query.with = (!resolved.cte_tables.is_empty()).then_some(resolved);
     }
-    match changing(&query) {
+    match dml_body(&query) {
         Some(statement) => run_one(cx, statement, query.with.as_ref()).await,
         None => {
             let (columns, rows) = cx.result_of_query(query).await?;
-            Ok(("SELECT", Changed { rows: rows.len() as u64, returned: Some((columns, rows)) }))
+            Ok(("SELECT", DmlResult { rows: rows.len() as u64, returned: Some((columns, rows)) }))
         }
     }
 }
@@ -100,7 +100,7 @@ pub(crate) fn returned_query(columns: &[ResultColumn], rows: &[atoll_model::Row]
 ///
 /// # Errors
 /// `NotSupported` if an inner name shadows an outer one, because other parts may still refer to the outer one.
-pub(crate) fn joined(outer: Option<&With>, inner: Option<&With>) -> Result<Option<With>> {
+pub(crate) fn merge_with_clauses(outer: Option<&With>, inner: Option<&With>) -> Result<Option<With>> {
     let (outer, inner) = match (outer.filter(|w| !w.cte_tables.is_empty()), inner) {
         (Some(outer), Some(inner)) => (outer, inner),
         (one, other) => return Ok(one.or(other).cloned()),
@@ -125,7 +125,7 @@ pub(crate) fn joined(outer: Option<&With>, inner: Option<&With>) -> Result<Optio
 fn check_independent(catalog: &Catalog, query: &Query) -> Result<()> {
     let ctes: Vec<&Cte> = query.with.iter().flat_map(|w| &w.cte_tables).collect();
     for (at, cte) in ctes.iter().enumerate() {
-        let Some(statement) = changing(&cte.query) else {
+        let Some(statement) = dml_body(&cte.query) else {
             if changes_rows(&cte.query) {
                 return Err(Error::unsupported(
                     "WITH clause containing a data-modifying statement must be at the top level",
@@ -207,7 +207,7 @@ fn add_read(catalog: &Catalog, query: &Query, seen: &mut BTreeSet<RelationId>) {
         }
     };
     syntax::relations(query, &mut add);
-    if let Some(target) = changing(query).and_then(target_name) {
+    if let Some(target) = dml_body(query).and_then(target_name) {
         add(&target);
     }
     while let Some(id) = todo.pop() {

@@ -9,7 +9,7 @@ use crate::clock;
 use crate::pg::parse;
 use crate::rows;
 use crate::session::context::types_of;
-use crate::session::{Events, Shared, SqlSession};
+use crate::session::{EngineShared, Events, SqlSession};
 use atoll_model::{Catalog, Consumer, Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::session::{Execution, Parsed, Session};
 use futures::TryStreamExt as _;
@@ -23,7 +23,7 @@ const MAX_SPLIT_EVENTS: usize = 1000;
 
 /// The context for running a consumer's statements.
 pub(super) struct Batch<'c> {
-    pub(super) engine: &'c Arc<Shared>,
+    pub(super) engine: &'c Arc<EngineShared>,
     pub(super) catalog: &'c Catalog,
     pub(super) consumer: &'c Consumer,
 }
@@ -56,7 +56,7 @@ pub(super) trait Source<E>: Send + Sync {
 
 impl Batch<'_> {
     /// Processes events in order. A failing batch is bisected, so that one bad event does not block the others.
-    pub(super) async fn work_on<E: Sync>(&self, source: &mut impl Source<E>, events: &[E]) -> Result<()> {
+    pub(super) async fn process<E: Sync>(&self, source: &mut impl Source<E>, events: &[E]) -> Result<()> {
         if events.is_empty() {
             return Ok(());
         }
@@ -70,14 +70,14 @@ impl Batch<'_> {
         while let Some(part) = parts.pop() {
             let mut session = self.session()?;
             let done = self.run_statements(&mut session, source, plan.as_ref(), part).await;
-            let failed = match (ended(session, done).await, part) {
+            let failed = match (finish_transaction(session, done).await, part) {
                 (Ok(()), _) => 0,
-                (Err(error), [event]) if is_about_events(&error) => {
+                (Err(error), [event]) if is_event_error(&error) => {
                     let mut session = self.session()?;
                     let done = source.reject(self, &mut session, event, &error).await;
-                    ended(session, done).await.map(|()| 1)?
+                    finish_transaction(session, done).await.map(|()| 1)?
                 }
-                (Err(error), [_, _, ..]) if is_about_events(&error) || is_too_much(&error) => {
+                (Err(error), [_, _, ..]) if is_event_error(&error) || is_batch_too_large(&error) => {
                     let (first, second) = part.split_at(part.len() / 2);
                     parts.extend([second, first]);
                     continue;
@@ -92,7 +92,7 @@ impl Batch<'_> {
                 }
                 (Err(error), _) => return Err(error),
             };
-            self.count(part.len(), source.committed(part).max(failed));
+            self.record_metrics(part.len(), source.committed(part).max(failed));
         }
         Ok(())
     }
@@ -111,9 +111,9 @@ impl Batch<'_> {
         session.check_plan(self.catalog, self.consumer, plan)
     }
 
-    fn count(&self, events: usize, rejected: usize) {
+    fn record_metrics(&self, events: usize, rejected: usize) {
         let definition = &self.consumer.definition;
-        self.engine.jobs.works(self.consumer.waiting);
+        self.engine.jobs.record_success(self.consumer.waiting);
         self.engine.jobs.consumers.update(self.consumer, |metrics| {
             metrics.done += (events - rejected) as u64;
             metrics.rejected += rejected as u64;
@@ -129,9 +129,9 @@ impl Batch<'_> {
     }
 
     /// Updates the backlog metrics. `since` is the time of the oldest pending event.
-    pub(super) fn show_backlog(&self, waiting: u64, since: Option<i64>) {
+    pub(super) fn record_backlog(&self, waiting: u64, since: Option<i64>) {
         let lag = since.map_or(0.0, clock::seconds_since);
-        self.engine.tallies.history.lags(lag);
+        self.engine.tallies.history.record_lag(lag);
         self.engine.jobs.consumers.update(self.consumer, |metrics| {
             metrics.waiting = Some(waiting);
             metrics.lag_seconds = Some(lag);
@@ -141,12 +141,12 @@ impl Batch<'_> {
     /// Opens a session with the privileges of the consumer's owner.
     pub(super) fn session(&self) -> Result<Box<SqlSession>> {
         let owner = self.catalog.owner_of(self.consumer.waiting);
-        self.engine.own_session(owner, self.consumer.id, &format!("consumer {}", self.consumer.definition.name))
+        self.engine.internal_session(owner, self.consumer.id, &format!("consumer {}", self.consumer.definition.name))
     }
 }
 
 /// Returns true if the error was caused by the events' data, rather than by a transient or general problem.
-fn is_about_events(error: &Error) -> bool {
+fn is_event_error(error: &Error) -> bool {
     // Cardinality violation, data exception, integrity violation, program limit.
     ["21", "22", "23", "54"].iter().any(|class| error.kind().sqlstate().starts_with(class))
 }
@@ -162,12 +162,12 @@ fn is_planning_error(error: &Error) -> bool {
 }
 
 /// Returns true if the statement may succeed with fewer events.
-fn is_too_much(error: &Error) -> bool {
+fn is_batch_too_large(error: &Error) -> bool {
     error.kind() == ErrorKind::OutOfMemory
 }
 
 /// Returns the SQLSTATE and message to store with a dead-lettered event.
-pub(super) fn reason(error: &Error) -> [Value; 2] {
+pub(super) fn dead_letter_reason(error: &Error) -> [Value; 2] {
     let detail = error.detail_text().map(|detail| format!(" ({detail})")).unwrap_or_default();
     // The message may quote part of a record, and text values cannot contain NUL.
     [error.kind().sqlstate().to_owned(), format!("{}{detail}", error.message()).replace('\0', " ")].map(Value::Text)
@@ -182,7 +182,7 @@ pub(super) struct Outcome {
 }
 
 /// Commits the session's transaction, or rolls it back if `done` is an error.
-pub(super) async fn ended<T>(mut session: Box<SqlSession>, done: Result<T>) -> Result<T> {
+pub(super) async fn finish_transaction<T>(mut session: Box<SqlSession>, done: Result<T>) -> Result<T> {
     let ended = session.sync(done.is_err()).await;
     done.and_then(|value| ended.map(|()| value))
 }
@@ -213,7 +213,7 @@ pub(super) async fn run(
 }
 
 /// Parses an internally generated statement.
-pub(super) fn parsed(sql: &str) -> Result<Parsed> {
+pub(super) fn parse_internal(sql: &str) -> Result<Parsed> {
     let item = parse::parse(sql)?.pop().ok_or_else(|| Error::internal("internal statement is empty"))?;
     Ok(Parsed { sql: sql.into(), tree: Arc::new(item.statement) })
 }

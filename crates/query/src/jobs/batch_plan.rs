@@ -11,7 +11,7 @@
 //! - No two statements write the same table, so only a foreign key can connect them. A batch ends before an event
 //!   that supplies a key which an earlier event of the batch references.
 
-use crate::broker::visible;
+use crate::broker::visible_columns;
 use crate::pg::parse;
 use crate::session::{names, sql};
 use crate::syntax::{self, fold};
@@ -79,7 +79,7 @@ impl BatchPlan {
             }
         }
         let event_id = if inserts.iter().any(|insert| insert.is_sorted) {
-            Some(visible(analyzer.topic).position(|column| column.name == EVENT_ID)?)
+            Some(visible_columns(analyzer.topic).position(|column| column.name == EVENT_ID)?)
         } else {
             None
         };
@@ -209,11 +209,11 @@ impl<'c> Analyzer<'c> {
     /// Resolves a table in FROM, and returns it with the name by which the statement refers to it.
     fn relation(&self, factor: &TableFactor) -> Option<(&'c Table, Ident)> {
         let TableFactor::Table { name, alias, args: None, .. } = factor else { return None };
-        let called = match alias {
+        let reference_name = match alias {
             Some(alias) => alias.columns.is_empty().then_some(&alias.name)?,
             None => name.0.last()?.as_ident()?,
         };
-        Some((self.table(name)?, called.clone()))
+        Some((self.table(name)?, reference_name.clone()))
     }
 
     /// Returns the joined table, if every row of the join belongs to exactly one event.
@@ -250,7 +250,7 @@ impl<'c> Analyzer<'c> {
         alias: &Ident,
     ) -> HashMap<ColumnId, usize> {
         let columns: Vec<Option<&Column>> = if insert.columns.is_empty() {
-            visible(target).map(Some).collect()
+            visible_columns(target).map(Some).collect()
         } else {
             insert.columns.iter().map(|name| column_named(target, name)).collect()
         };
@@ -266,7 +266,8 @@ impl<'c> Analyzer<'c> {
                 _ => continue,
             };
             if let Some(column) = column.filter(|column| column.generated.is_none() && has_key_text(&column.ty))
-                && let Some(at) = visible(self.topic).position(|field| field.name == name && field.ty == column.ty)
+                && let Some(at) =
+                    visible_columns(self.topic).position(|field| field.name == name && field.ty == column.ty)
             {
                 copied.insert(column.id, at);
             }

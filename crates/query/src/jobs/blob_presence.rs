@@ -59,10 +59,10 @@ mod tests {
 
     /// An object store that records only names, and takes each object's time from its name.
     #[derive(Default)]
-    struct Names(Mutex<Vec<ObjectEntry>>);
+    struct FakeStore(Mutex<Vec<ObjectEntry>>);
 
     #[dyn_async]
-    impl ObjectStore for Names {
+    impl ObjectStore for FakeStore {
         async fn write(&self, name: &str, _bytes: ObjectBytes) -> Result<()> {
             let written = name.rsplit('-').next().and_then(|time| time.parse().ok()).unwrap_or(0);
             self.0.lock().push(ObjectEntry { name: name.to_owned(), written });
@@ -86,7 +86,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_copy_sweeps_only_after_the_original_is_gone() -> Result<()> {
-        let store = Names::default();
+        let store = FakeStore::default();
         store.write("server-logs", stream::empty().boxed()).await?;
         let original = DataDirectory { id: 1, relocated_at: None };
         let copy = DataDirectory { id: 2, relocated_at: Some(0) };
@@ -102,7 +102,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_restarted_server_sweeps_at_once() -> Result<()> {
-        let (store, directory) = (Names::default(), DataDirectory { id: 1, relocated_at: None });
+        let (store, directory) = (FakeStore::default(), DataDirectory { id: 1, relocated_at: None });
         assert!(may_sweep(&store, directory, 1).await?);
         assert!(may_sweep(&store, directory, 2).await?);
         Ok(())

@@ -5,14 +5,16 @@
 //! day ago is retained, because a reference may be about to be added. If no table references blobs at all, no rows are
 //! deleted, because the IDs may be stored elsewhere.
 
-use super::batch::{ended, parsed, run};
+use super::batch::{finish_transaction, parse_internal, run};
 use crate::clock;
 use crate::ddl::quoted;
 use crate::pg::functions::definitions::quote_ident;
-use crate::session::{Shared, SqlSession};
-use atoll_model::{BLOBS, BOOTSTRAP_ROLE, Blob, Catalog, Error, ErrorKind, RelationId, Result, Row, SqlType, Value};
+use crate::session::{EngineShared, SqlSession};
+use atoll_model::{
+    BLOBS_TABLE, BOOTSTRAP_ROLE, Blob, Catalog, Error, ErrorKind, RelationId, Result, Row, SqlType, Value,
+};
 use atoll_ports::objects::ObjectStore;
-use atoll_ports::session::Objects;
+use atoll_ports::session::ObjectStoreRef;
 use atoll_ports::verify::{Finding, FindingKind};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -20,25 +22,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval between sweeps.
-pub(super) const PERIOD: Duration = Duration::from_secs(3600);
+pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Grace period for unreferenced rows, in microseconds. Objects without a row get a longer one, because some stores
 /// date an object from the start of its upload.
-const ROWS_STAY: i64 = 86_400_000_000;
-const OBJECTS_STAY: i64 = 7 * ROWS_STAY;
+const ROW_GRACE_MICROS: i64 = 86_400_000_000;
+const OBJECT_GRACE_MICROS: i64 = 7 * ROW_GRACE_MICROS;
 
 /// Rows per transaction, and objects per lookup.
-const MOST: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 
 /// Deletes unreferenced blobs and orphaned objects.
-pub(super) async fn sweep(engine: Arc<Shared>) {
+pub(super) async fn sweep(engine: Arc<EngineShared>) {
     let swept = async {
         if !may_sweep(&engine).await? {
             return Ok(());
         }
-        let mut behind = String::new();
-        while let Some(last) = sweep_rows(&engine, &behind).await? {
-            behind = last;
+        let mut after_id = String::new();
+        while let Some(last) = sweep_rows(&engine, &after_id).await? {
+            after_id = last;
         }
         remove_objects(&engine).await
     };
@@ -48,20 +50,20 @@ pub(super) async fn sweep(engine: Arc<Shared>) {
 }
 
 /// Returns false if a server on a copy of the data directory may be using the same object store.
-async fn may_sweep(engine: &Arc<Shared>) -> Result<bool> {
+async fn may_sweep(engine: &Arc<EngineShared>) -> Result<bool> {
     let catalog = engine.cluster.catalog();
-    let site = catalog.object_store().filter(|_| catalog.table(BLOBS).is_some());
+    let site = catalog.object_store().filter(|_| catalog.table(BLOBS_TABLE).is_some());
     let (Some(site), Some(directory)) = (site, engine.cluster.data_directory()) else { return Ok(true) };
-    let store = engine.objects(Objects::At(Some(site)))?;
+    let store = engine.objects(ObjectStoreRef::Site(Some(site)))?;
     super::blob_presence::may_sweep(&*store, directory, clock::now()).await
 }
 
-fn session(engine: &Arc<Shared>, blobs: RelationId) -> Result<Box<SqlSession>> {
-    engine.own_session(BOOTSTRAP_ROLE, blobs, "blobs")
+fn session(engine: &Arc<EngineShared>, blobs: RelationId) -> Result<Box<SqlSession>> {
+    engine.internal_session(BOOTSTRAP_ROLE, blobs, "blobs")
 }
 
 /// Returns an SQL condition that is true for unreferenced blobs, or `None` if no table references blobs.
-fn unused(catalog: &Catalog, blobs: RelationId) -> Option<String> {
+fn unreferenced_condition(catalog: &Catalog, blobs: RelationId) -> Option<String> {
     let mut conditions = vec![];
     for table in catalog.tables.values() {
         for key in table.foreign_keys.iter().filter(|key| key.parent == blobs) {
@@ -74,20 +76,22 @@ fn unused(catalog: &Catalog, blobs: RelationId) -> Option<String> {
 }
 
 /// Sweeps the next page of rows in ID order. Returns the last ID, or `None` at the end.
-async fn sweep_rows(engine: &Arc<Shared>, behind: &str) -> Result<Option<String>> {
-    let Some(blobs) = engine.cluster.catalog().table(BLOBS).map(|table| table.id) else { return Ok(None) };
-    let table = quoted(BLOBS);
+async fn sweep_rows(engine: &Arc<EngineShared>, after_id: &str) -> Result<Option<String>> {
+    let Some(blobs) = engine.cluster.catalog().table(BLOBS_TABLE).map(|table| table.id) else { return Ok(None) };
+    let table = quoted(BLOBS_TABLE);
     let text = |text: &str| (SqlType::Text, Value::Text(text.to_owned()));
     let time = |time| (SqlType::TimestampTz(None), Value::TimestampTz(time));
-    let find = format!("SELECT id FROM {table} WHERE id > $1 ORDER BY id LIMIT {MOST}");
-    let mut looking = session(engine, blobs)?;
-    let found = run(&mut *looking, parsed(&find)?, &[text(behind)]).await;
-    let Some(last) = ended(looking, found).await?.rows.into_iter().next_back().map(|row| named(row).id) else {
+    let find = format!("SELECT id FROM {table} WHERE id > $1 ORDER BY id LIMIT {PAGE_SIZE}");
+    let mut lookup_session = session(engine, blobs)?;
+    let found = run(&mut *lookup_session, parse_internal(&find)?, &[text(after_id)]).await;
+    let Some(last) =
+        finish_transaction(lookup_session, found).await?.rows.into_iter().next_back().map(|row| blob_from_row(row).id)
+    else {
         return Ok(None);
     };
     let within = "id > $1 AND id <= $2";
-    let ids = [text(behind), text(&last)];
-    let unused_now = unused(&engine.cluster.catalog(), blobs);
+    let ids = [text(after_id), text(&last)];
+    let unused_now = unreferenced_condition(&engine.cluster.catalog(), blobs);
     let is_used = unused_now.as_ref().map_or_else(|| "TRUE".to_owned(), |unused| format!("NOT ({unused})"));
     let mut marks = vec![(
         format!(
@@ -104,15 +108,15 @@ async fn sweep_rows(engine: &Arc<Shared>, behind: &str) -> Result<Option<String>
         ));
     }
     for (statement, parameters) in marks {
-        let mut marking = session(engine, blobs)?;
-        let done = run(&mut *marking, parsed(&statement)?, &parameters).await;
-        ended(marking, done.map(drop)).await?;
+        let mut mark_session = session(engine, blobs)?;
+        let done = run(&mut *mark_session, parse_internal(&statement)?, &parameters).await;
+        finish_transaction(mark_session, done.map(drop)).await?;
     }
-    let mut removing = session(engine, blobs)?;
-    let old = [ids.as_slice(), &[time(clock::now() - ROWS_STAY)]].concat();
-    let done = remove_rows(engine, &mut removing, blobs, within, &old).await;
-    for blob in ended(removing, done).await?.into_iter().map(named) {
-        let removed = async { engine.objects(Objects::Of(&blob))?.remove(&blob.object).await };
+    let mut delete_session = session(engine, blobs)?;
+    let old = [ids.as_slice(), &[time(clock::now() - ROW_GRACE_MICROS)]].concat();
+    let done = remove_rows(engine, &mut delete_session, blobs, within, &old).await;
+    for blob in finish_transaction(delete_session, done).await?.into_iter().map(blob_from_row) {
+        let removed = async { engine.objects(ObjectStoreRef::Blob(&blob))?.remove(&blob.object).await };
         if let Err(error) = removed.await {
             // A later sweep finds it as an orphaned object.
             tracing::warn!(object = blob.object, %error, "could not remove unreferenced object");
@@ -123,19 +127,19 @@ async fn sweep_rows(engine: &Arc<Shared>, behind: &str) -> Result<Option<String>
 
 /// Deletes the rows in a page whose grace period has expired and that are still unreferenced.
 async fn remove_rows(
-    engine: &Arc<Shared>,
+    engine: &Arc<EngineShared>,
     session: &mut SqlSession,
     blobs: RelationId,
     within: &str,
     old: &[(SqlType, Value)],
 ) -> Result<Vec<Row>> {
-    let table = quoted(BLOBS);
+    let table = quoted(BLOBS_TABLE);
     let is_old = format!("{within} AND unused_since < $3");
     // Skip rows that a transaction has locked in order to reference them. Locking the rest blocks new references.
     let lock = format!("SELECT id FROM {table} WHERE {is_old} FOR UPDATE SKIP LOCKED");
-    let locked = run(session, parsed(&lock)?, old).await?.rows;
+    let locked = run(session, parse_internal(&lock)?, old).await?.rows;
     // Read the catalog after locking, so that it includes every table that can reference these rows.
-    let Some(unused) = unused(&engine.cluster.catalog(), blobs).filter(|_| !locked.is_empty()) else {
+    let Some(unused) = unreferenced_condition(&engine.cluster.catalog(), blobs).filter(|_| !locked.is_empty()) else {
         return Ok(vec![]);
     };
     let ids = locked.into_iter().filter_map(|mut row| row.pop()).collect();
@@ -143,26 +147,28 @@ async fn remove_rows(
     let delete = format!(
         "DELETE FROM {table} AS blob WHERE {is_old} AND id = ANY ($4) AND {unused} RETURNING id, object, site, bytes"
     );
-    Ok(run(session, parsed(&delete)?, &[old, &[ids]].concat()).await?.rows)
+    Ok(run(session, parse_internal(&delete)?, &[old, &[ids]].concat()).await?.rows)
 }
 
 /// Reports blobs whose bytes are missing or unreadable, for VERIFY.
-pub(crate) fn missing(engine: Arc<Shared>) -> BoxStream<'static, Result<Finding>> {
-    let pages = stream::try_unfold((engine, String::new()), |(engine, behind)| async move {
-        let page = missing_behind(&engine, behind).await?;
+pub(crate) fn find_missing(engine: Arc<EngineShared>) -> BoxStream<'static, Result<Finding>> {
+    let pages = stream::try_unfold((engine, String::new()), |(engine, after_id)| async move {
+        let page = find_missing_after(&engine, after_id).await?;
         Ok::<_, Error>(page.map(|(found, last)| (stream::iter(found.into_iter().map(Ok)), (engine, last))))
     });
     pages.try_flatten().boxed()
 }
 
 /// Verifies the next page of rows. Returns the findings and the last ID that was checked.
-async fn missing_behind(engine: &Arc<Shared>, behind: String) -> Result<Option<(Vec<Finding>, String)>> {
-    let Some(blobs) = engine.cluster.catalog().table(BLOBS).map(|table| table.id) else { return Ok(None) };
-    let statement =
-        format!("SELECT id, object, site, bytes FROM {} WHERE id > $1 ORDER BY id LIMIT {MOST}", quoted(BLOBS));
-    let mut looking = session(engine, blobs)?;
-    let done = run(&mut *looking, parsed(&statement)?, &[(SqlType::Text, Value::Text(behind))]).await;
-    let rows: Vec<Blob> = ended(looking, done).await?.rows.into_iter().map(named).collect();
+async fn find_missing_after(engine: &Arc<EngineShared>, after_id: String) -> Result<Option<(Vec<Finding>, String)>> {
+    let Some(blobs) = engine.cluster.catalog().table(BLOBS_TABLE).map(|table| table.id) else { return Ok(None) };
+    let statement = format!(
+        "SELECT id, object, site, bytes FROM {} WHERE id > $1 ORDER BY id LIMIT {PAGE_SIZE}",
+        quoted(BLOBS_TABLE)
+    );
+    let mut lookup_session = session(engine, blobs)?;
+    let done = run(&mut *lookup_session, parse_internal(&statement)?, &[(SqlType::Text, Value::Text(after_id))]).await;
+    let rows: Vec<Blob> = finish_transaction(lookup_session, done).await?.rows.into_iter().map(blob_from_row).collect();
     let Some(last) = rows.last().map(|blob| blob.id.clone()) else { return Ok(None) };
     let mut found = vec![];
     for blob in rows {
@@ -175,20 +181,20 @@ async fn missing_behind(engine: &Arc<Shared>, behind: String) -> Result<Option<(
             Err(error) => return Err(error),
         };
         let object = Some(format!("(id)=({})", blob.id));
-        let (table, site) = (Some(BLOBS.to_owned()), blob.site.unwrap_or_default());
+        let (table, site) = (Some(BLOBS_TABLE.to_owned()), blob.site.unwrap_or_default());
         found.push(Finding { table, fragment: None, site, kind, object, rows: Some(1), detail });
     }
     Ok(Some((found, last)))
 }
 
 /// Reads the last byte of a blob, which shows that the object is complete.
-async fn last_byte(engine: &Arc<Shared>, blob: &Blob) -> Result<()> {
-    let store = engine.objects(Objects::Of(blob))?;
+async fn last_byte(engine: &Arc<EngineShared>, blob: &Blob) -> Result<()> {
+    let store = engine.objects(ObjectStoreRef::Blob(blob))?;
     store.read(&blob.object, blob.bytes.saturating_sub(1)..blob.bytes).await?.try_for_each(|_| async { Ok(()) }).await
 }
 
 /// Builds a [`Blob`] from a row of ID, object, site and size. Trailing columns may be omitted.
-fn named(row: Row) -> Blob {
+fn blob_from_row(row: Row) -> Blob {
     let mut values = row.into_iter();
     let mut text = || match values.next() {
         Some(Value::Text(text)) => Some(text),
@@ -200,32 +206,32 @@ fn named(row: Row) -> Blob {
 }
 
 /// Deletes objects that have no row, both in the object store and in the local files from before it was configured.
-async fn remove_objects(engine: &Arc<Shared>) -> Result<()> {
+async fn remove_objects(engine: &Arc<EngineShared>) -> Result<()> {
     let catalog = engine.cluster.catalog();
-    let Some(blobs) = catalog.table(BLOBS).map(|table| table.id) else { return Ok(()) };
+    let Some(blobs) = catalog.table(BLOBS_TABLE).map(|table| table.id) else { return Ok(()) };
     for site in [None].into_iter().chain(catalog.object_store().map(Some)) {
         if site.is_some() || engine.cluster.nodes().is_empty() {
-            remove_objects_at(engine, blobs, &*engine.objects(Objects::At(site))?).await?;
+            remove_objects_at(engine, blobs, &*engine.objects(ObjectStoreRef::Site(site))?).await?;
         }
     }
     Ok(())
 }
 
-async fn remove_objects_at(engine: &Arc<Shared>, blobs: RelationId, store: &dyn ObjectStore) -> Result<()> {
-    let until = clock::now() - OBJECTS_STAY;
+async fn remove_objects_at(engine: &Arc<EngineShared>, blobs: RelationId, store: &dyn ObjectStore) -> Result<()> {
+    let until = clock::now() - OBJECT_GRACE_MICROS;
     // Objects with other names were not written by Atoll.
-    let is_leftover = move |name: &str, written: i64| written < until && is_own(name);
+    let is_leftover = move |name: &str, written: i64| written < until && is_blob_object(name);
     let old = store.list().try_filter(|entry| std::future::ready(is_leftover(&entry.name, entry.written)));
-    let mut old = old.try_chunks(MOST);
-    let statement = format!("SELECT object FROM {} WHERE object = ANY ($1)", quoted(BLOBS));
+    let mut old = old.try_chunks(PAGE_SIZE);
+    let statement = format!("SELECT object FROM {} WHERE object = ANY ($1)", quoted(BLOBS_TABLE));
     while let Some(entries) = old.try_next().await.map_err(|error| error.1)? {
         let names = entries.iter().map(|entry| Value::Text(entry.name.clone())).collect();
         let names = (SqlType::Array(Box::new(SqlType::Text)), Value::Array(names));
-        let mut looking = session(engine, blobs)?;
-        let done = run(&mut *looking, parsed(&statement)?, &[names]).await;
-        let known = ended(looking, done).await?.rows;
+        let mut lookup_session = session(engine, blobs)?;
+        let done = run(&mut *lookup_session, parse_internal(&statement)?, &[names]).await;
+        let referenced = finish_transaction(lookup_session, done).await?.rows;
         for entry in entries {
-            if !known.iter().any(|row| row.first() == Some(&Value::Text(entry.name.clone()))) {
+            if !referenced.iter().any(|row| row.first() == Some(&Value::Text(entry.name.clone()))) {
                 store.remove(&entry.name).await?;
             }
         }
@@ -234,7 +240,7 @@ async fn remove_objects_at(engine: &Arc<Shared>, blobs: RelationId, store: &dyn 
 }
 
 /// Returns true if `name` has the form of a complete or partial blob upload.
-fn is_own(name: &str) -> bool {
+fn is_blob_object(name: &str) -> bool {
     let name = name.strip_suffix(".part").unwrap_or(name);
     name.len() == 32 && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
@@ -244,11 +250,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_atoll_has_written_is_its_own() {
+    fn recognizes_only_blob_object_names() {
         let own = "5825e78b855ab2837bead3f6338996ec";
-        assert!(is_own(own) && is_own(&format!("{own}.part")));
+        assert!(is_blob_object(own) && is_blob_object(&format!("{own}.part")));
         for other in ["holiday.jpg", "5825E78B855AB2837BEAD3F6338996EC", &own[1..], ""] {
-            assert!(!is_own(other), "{other}");
+            assert!(!is_blob_object(other), "{other}");
         }
     }
 }

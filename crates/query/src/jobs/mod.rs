@@ -14,7 +14,7 @@ mod refresh;
 mod retention;
 mod subscription;
 
-use crate::session::Shared;
+use crate::session::EngineShared;
 use atoll_model::{Catalog, Error, RelationId};
 use consumer_stats::ConsumerStats;
 use metrics::describe_counter;
@@ -25,11 +25,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// Placeholder ID in the set of running jobs, for a job that does not belong to one relation.
-const CLEANING: RelationId = RelationId(0);
-const BLOBS: RelationId = RelationId(1);
+const RETENTION_JOB: RelationId = RelationId(0);
+const BLOB_SWEEP_JOB: RelationId = RelationId(1);
 
 /// Interval between checks for jobs to start.
-const PERIOD: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// State shared between sessions and background jobs.
 #[derive(Default)]
@@ -37,9 +37,9 @@ pub(crate) struct Jobs {
     /// Notified when new events are committed.
     arrived: Arc<Notify>,
     /// The last error of each failing job. A consumer is keyed by its table of pending events.
-    troubles: Mutex<BTreeMap<RelationId, String>>,
+    errors: Mutex<BTreeMap<RelationId, String>>,
     /// The inputs of each materialized view at its last refresh.
-    read: Mutex<BTreeMap<RelationId, refresh::Read>>,
+    refresh_inputs: Mutex<BTreeMap<RelationId, refresh::RefreshInputs>>,
     /// The metrics of consumers.
     pub(crate) consumers: ConsumerStats,
 }
@@ -51,37 +51,37 @@ impl Jobs {
     }
 
     /// Returns the last error of a failing job, if this node has recorded one.
-    pub(crate) fn trouble(&self, of: RelationId) -> Option<String> {
-        self.troubles.lock().get(&of).cloned()
+    pub(crate) fn last_error(&self, id: RelationId) -> Option<String> {
+        self.errors.lock().get(&id).cloned()
     }
 
-    fn works(&self, of: RelationId) {
-        self.troubles.lock().remove(&of);
+    fn record_success(&self, id: RelationId) {
+        self.errors.lock().remove(&id);
     }
 
     /// Records a job's error. Returns true if it should be logged: it is new, and it is not a transient conflict.
-    fn fails(&self, of: RelationId, error: &Error) -> bool {
+    fn record_failure(&self, id: RelationId, error: &Error) -> bool {
         let text = error.to_string();
-        let is_new = self.troubles.lock().insert(of, text.clone()).is_none_or(|last| last != text);
+        let is_new = self.errors.lock().insert(id, text.clone()).is_none_or(|last| last != text);
         is_new && !error.kind().sqlstate().starts_with("40")
     }
 }
 
 /// Spawns a job unless it is already running. Returns true if it was spawned.
 fn start(
-    working: &Arc<Mutex<BTreeSet<RelationId>>>,
+    running: &Arc<Mutex<BTreeSet<RelationId>>>,
     id: RelationId,
     job: impl Future<Output = ()> + Send + 'static,
 ) -> bool {
-    let begins = working.lock().insert(id);
-    if begins {
-        let working = working.clone();
+    let is_new = running.lock().insert(id);
+    if is_new {
+        let running = running.clone();
         tokio::spawn(async move {
             job.await;
-            working.lock().remove(&id);
+            running.lock().remove(&id);
         });
     }
-    begins
+    is_new
 }
 
 /// Logs the endpoints that have become disabled since the `previous` catalog, then sets `previous` to `current`.
@@ -95,7 +95,7 @@ fn log_disabled_endpoints(previous: &mut Arc<Catalog>, current: &Arc<Catalog>) {
 }
 
 /// Schedules background jobs until the engine is dropped.
-pub(crate) async fn run(engine: Weak<Shared>) {
+pub(crate) async fn run(engine: Weak<EngineShared>) {
     describe_counter!("atoll_cache_hits_total", "Queries served from the result cache");
     describe_counter!("atoll_cache_misses_total", "Cacheable queries that were not found in the result cache");
     describe_counter!(
@@ -103,40 +103,42 @@ pub(crate) async fn run(engine: Weak<Shared>) {
         "Fragments that a refresh has read, or whose partial result it has reused"
     );
     let mut previous_catalog = Arc::new(Catalog::initial());
-    let working: Arc<Mutex<BTreeSet<RelationId>>> = Arc::default();
-    let (mut cleaned, mut swept, mut known) = (Instant::now(), None::<Instant>, None);
+    let running: Arc<Mutex<BTreeSet<RelationId>>> = Arc::default();
+    let (mut cleaned, mut swept, mut catalog_version) = (Instant::now(), None::<Instant>, None);
     loop {
         {
             let Some(engine) = engine.upgrade() else { return };
             let catalog = engine.cluster.catalog();
             log_disabled_endpoints(&mut previous_catalog, &catalog);
             engine.tallies.history.tick(crate::clock::now());
-            if known.replace(catalog.version) != Some(catalog.version) {
+            if catalog_version.replace(catalog.version) != Some(catalog.version) {
                 engine.tallies.retain(&catalog);
                 engine.jobs.consumers.retain(&catalog);
-                engine.jobs.troubles.lock().retain(|id, _| catalog.tables.contains_key(id));
+                engine.jobs.errors.lock().retain(|id, _| catalog.tables.contains_key(id));
             }
-            if let Ok(services) = engine.outside.services() {
+            if let Ok(services) = engine.external.services() {
                 services.retain(&catalog.services.values().map(|site| &**site).collect::<Vec<_>>());
             }
-            if engine.cluster.leads() {
+            if engine.cluster.is_cluster_coordinator() {
                 let weak = Arc::downgrade(&engine);
                 for id in catalog.consumers.keys().copied() {
-                    start(&working, id, consumer::work(weak.clone(), id));
+                    start(&running, id, consumer::run_consumer(weak.clone(), id));
                 }
                 for id in refresh::due(&catalog) {
-                    start(&working, id, refresh::refresh(weak.clone(), id));
+                    start(&running, id, refresh::refresh(weak.clone(), id));
                 }
-                if swept.is_none_or(|swept| swept.elapsed() > blobs::PERIOD)
-                    && start(&working, BLOBS, blobs::sweep(engine.clone()))
+                if swept.is_none_or(|swept| swept.elapsed() > blobs::SWEEP_INTERVAL)
+                    && start(&running, BLOB_SWEEP_JOB, blobs::sweep(engine.clone()))
                 {
                     swept = Some(Instant::now());
                 }
-                if cleaned.elapsed() > retention::PERIOD && start(&working, CLEANING, retention::apply(engine)) {
+                if cleaned.elapsed() > retention::RETENTION_INTERVAL
+                    && start(&running, RETENTION_JOB, retention::apply(engine))
+                {
                     cleaned = Instant::now();
                 }
             }
         }
-        tokio::time::sleep(PERIOD).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

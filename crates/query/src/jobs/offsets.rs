@@ -74,7 +74,7 @@ pub(super) async fn replace(
     let mut changes = vec![];
     for (at, stored) in changed.into_iter().zip(locked) {
         if stored.row != old.get(&at).map(|position| position.row(at)) {
-            return Err(taken_by_another());
+            return Err(concurrent_worker_error());
         }
         let new = new[&at].row(at);
         changes.push(match stored.row {
@@ -85,6 +85,6 @@ pub(super) async fn replace(
     txn.write(&table, changes).await
 }
 
-pub(crate) fn taken_by_another() -> Error {
+pub(crate) fn concurrent_worker_error() -> Error {
     Error::new(ErrorKind::SerializationFailure, "events are being processed concurrently by another worker")
 }

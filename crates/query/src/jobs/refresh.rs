@@ -2,21 +2,21 @@
 //!
 //! Invariant: a refresh is skipped only if the view's query would certainly read the same rows as last time.
 
-use super::batch::{ended, parsed, run};
+use super::batch::{finish_transaction, parse_internal, run};
 use crate::clock;
 use crate::ddl::quoted;
 use crate::pg;
-use crate::session::Shared;
+use crate::session::EngineShared;
 use atoll_model::{Catalog, ErrorKind, FragmentId, RelationId, Result, SiteEngine};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// Delay before retrying a failed refresh.
-const REST: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A fingerprint of the inputs of a view's query.
 #[derive(PartialEq, Eq)]
-pub(super) struct Read {
+pub(super) struct RefreshInputs {
     /// The modification counters of all fragments that the query reads.
     versions: Vec<(FragmentId, u64)>,
     /// The text of the query and of the views that it uses.
@@ -36,62 +36,62 @@ pub(super) fn due(catalog: &Catalog) -> impl Iterator<Item = RelationId> {
 }
 
 /// Refreshes a view, unless its inputs are unchanged.
-pub(super) async fn refresh(engine: Weak<Shared>, id: RelationId) {
+pub(super) async fn refresh(engine: Weak<EngineShared>, id: RelationId) {
     let Some(engine) = engine.upgrade() else { return };
     let catalog = engine.cluster.catalog();
     let Some(table) = catalog.tables.get(&id) else { return };
     // Take the fingerprint before running the query, so that concurrent changes trigger the next refresh.
-    let read = read(&engine, &catalog, id);
-    if read.is_some() && engine.jobs.read.lock().get(&id) == read.as_ref() {
+    let inputs = current_inputs(&engine, &catalog, id);
+    if inputs.is_some() && engine.jobs.refresh_inputs.lock().get(&id) == inputs.as_ref() {
         return;
     }
-    match statement(&engine, &catalog, id, &table.name).await {
+    match run_refresh(&engine, &catalog, id, &table.name).await {
         Ok(()) => {
-            engine.jobs.works(id);
-            let mut known = engine.jobs.read.lock();
-            known.retain(|id, _| catalog.materialized.contains_key(id));
-            match read {
-                Some(read) => known.insert(id, read),
-                None => known.remove(&id),
+            engine.jobs.record_success(id);
+            let mut recorded = engine.jobs.refresh_inputs.lock();
+            recorded.retain(|id, _| catalog.materialized.contains_key(id));
+            match inputs {
+                Some(inputs) => recorded.insert(id, inputs),
+                None => recorded.remove(&id),
             };
         }
         Err(error) if error.kind() == ErrorKind::AdminShutdown => {}
         Err(error) => {
-            if engine.jobs.fails(id, &error) {
+            if engine.jobs.record_failure(id, &error) {
                 tracing::warn!(view = table.name, %error, "could not refresh materialized view, retrying");
             }
             drop((catalog, engine));
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
 
-async fn statement(engine: &Arc<Shared>, catalog: &Catalog, id: RelationId, name: &str) -> Result<()> {
-    let mut session = engine.own_session(catalog.owner_of(id), id, &format!("refresh of {name}"))?;
-    let statement = parsed(&format!("REFRESH MATERIALIZED VIEW {}", quoted(name)))?;
+async fn run_refresh(engine: &Arc<EngineShared>, catalog: &Catalog, id: RelationId, name: &str) -> Result<()> {
+    let mut session = engine.internal_session(catalog.owner_of(id), id, &format!("refresh of {name}"))?;
+    let statement = parse_internal(&format!("REFRESH MATERIALIZED VIEW {}", quoted(name)))?;
     let done = run(&mut *session, statement, &[]).await;
-    ended(session, done.map(drop)).await
+    finish_transaction(session, done.map(drop)).await
 }
 
 /// Returns the current inputs of a view's query, or `None` if they can change without this node noticing.
-fn read(engine: &Arc<Shared>, catalog: &Arc<Catalog>, id: RelationId) -> Option<Read> {
+fn current_inputs(engine: &Arc<EngineShared>, catalog: &Arc<Catalog>, id: RelationId) -> Option<RefreshInputs> {
     if !engine.cluster.nodes().is_empty() {
         return None;
     }
     let view = catalog.materialized.get(&id)?;
-    let session = engine.own_session(catalog.owner_of(id), id, "").ok()?;
-    let on = session.dependence(catalog, &pg::parse_one(&view.query).ok()?).ok()??;
+    let session = engine.internal_session(catalog.owner_of(id), id, "").ok()?;
+    let on = session.query_dependencies(catalog, &pg::parse_one(&view.query).ok()?).ok()??;
     let views = on.views.iter().filter_map(|id| catalog.views.get(id));
     let queries = std::iter::once(&view.query).chain(views.map(|view| &view.query)).cloned().collect();
-    let mut read = Read { versions: vec![], queries };
+    let mut inputs = RefreshInputs { versions: vec![], queries };
     for table in on.tables.iter().filter_map(|id| catalog.tables.get(id)) {
         for fragment in &table.fragments {
             let is_here = |site| catalog.sites.get(site).is_some_and(|site| site.engine == SiteEngine::Embedded);
             if !fragment.replicas.iter().all(is_here) {
                 return None;
             }
-            read.versions.push((fragment.id, engine.cluster.sites().statistics(table, fragment.id).modifications));
+            inputs.versions.push((fragment.id, engine.cluster.sites().statistics(table, fragment.id).modifications));
         }
     }
-    Some(read)
+    Some(inputs)
 }

@@ -1,37 +1,37 @@
 //! Deletes events that have exceeded their topic's retention, unless a consumer still needs them. Also deletes expired
 //! responses of idempotent requests.
 
-use super::batch::{ended, parsed, run};
+use super::batch::{finish_transaction, parse_internal, run};
 use crate::clock;
 use crate::ddl::quoted;
 use crate::pg::uuids;
-use crate::session::Shared;
-use atoll_model::{ANSWERS, BOOTSTRAP_ROLE, Catalog, EVENT_AT, EVENT_ID, RelationId, Result, SqlType, Value};
+use crate::session::EngineShared;
+use atoll_model::{BOOTSTRAP_ROLE, Catalog, EVENT_AT, EVENT_ID, RESPONSES_TABLE, RelationId, Result, SqlType, Value};
 use atoll_ports::session::Session;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval between retention runs.
-pub(super) const PERIOD: Duration = Duration::from_secs(10);
+pub(super) const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Approximate number of rows deleted per transaction.
-const MOST: usize = 1000;
+const DELETE_BATCH_ROWS: usize = 1000;
 
 /// How long the response of an idempotent request is stored, in microseconds.
-const ANSWERS_STAY: i64 = 86_400_000_000;
+const RESPONSE_TTL_MICROS: i64 = 86_400_000_000;
 
 /// Deletes all expired rows.
-pub(super) async fn apply(engine: Arc<Shared>) {
+pub(super) async fn apply(engine: Arc<EngineShared>) {
     let catalog = engine.cluster.catalog();
-    let answers = catalog.table(ANSWERS).map(|table| table.id);
+    let answers = catalog.table(RESPONSES_TABLE).map(|table| table.id);
     for table in catalog.topics.keys().copied().chain(answers) {
         // Reread the catalog for each batch, because the retention period may change.
-        while let Some(old) = Old::of(&engine.cluster.catalog(), table) {
-            match old.delete(&engine).await {
+        while let Some(expired) = ExpiredRows::of(&engine.cluster.catalog(), table) {
+            match expired.delete(&engine).await {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) => {
-                    tracing::warn!(table = old.table, %error, "could not delete expired rows");
+                    tracing::warn!(table = expired.table, %error, "could not delete expired rows");
                     break;
                 }
             }
@@ -40,7 +40,7 @@ pub(super) async fn apply(engine: Arc<Shared>) {
 }
 
 /// Describes the expired rows of one table.
-struct Old {
+struct ExpiredRows {
     id: RelationId,
     /// The quoted table name.
     table: String,
@@ -50,24 +50,24 @@ struct Old {
     parameters: Vec<(SqlType, Value)>,
 }
 
-impl Old {
+impl ExpiredRows {
     /// Describes the expired rows of a table. Returns `None` if its rows never expire.
-    fn of(catalog: &Catalog, id: RelationId) -> Option<Old> {
+    fn of(catalog: &Catalog, id: RelationId) -> Option<ExpiredRows> {
         let table = catalog.tables.get(&id)?;
         let time = |time| (SqlType::TimestampTz(None), Value::TimestampTz(time));
         let Some(topic) = catalog.topics.get(&id) else {
-            return Some(Old {
+            return Some(ExpiredRows {
                 id,
                 table: quoted(&table.name),
                 order: ("answered_at", SqlType::TimestampTz(None)),
                 condition: "answered_at < $1".to_owned(),
-                parameters: vec![time(clock::now() - ANSWERS_STAY)],
+                parameters: vec![time(clock::now() - RESPONSE_TTL_MICROS)],
             });
         };
-        let stay = i64::try_from(topic.retention.filter(|_| topic.broker.is_none())?)
+        let retention = i64::try_from(topic.retention.filter(|_| topic.broker.is_none())?)
             .unwrap_or(i64::MAX)
             .saturating_mul(1_000_000);
-        let until = clock::now().saturating_sub(stay);
+        let until = clock::now().saturating_sub(retention);
         // Generated IDs increase with time, so filter by key. Also check the event time, because clients can supply
         // their own IDs.
         let mut condition = format!("{EVENT_ID} < $1 AND {EVENT_AT} < $2");
@@ -76,7 +76,7 @@ impl Old {
                 condition += &format!(" AND {EVENT_ID} NOT IN (SELECT {EVENT_ID} FROM {})", quoted(&table));
             }
         }
-        Some(Old {
+        Some(ExpiredRows {
             id,
             table: quoted(&table.name),
             order: (EVENT_ID, SqlType::Uuid),
@@ -86,23 +86,24 @@ impl Old {
     }
 
     /// Deletes one batch. Returns true if more rows may remain.
-    async fn delete(&self, engine: &Arc<Shared>) -> Result<bool> {
+    async fn delete(&self, engine: &Arc<EngineShared>) -> Result<bool> {
         // Run as the bootstrap role, because the topic and its consumers may have different owners.
-        let mut session = engine.own_session(BOOTSTRAP_ROLE, self.id, "retention")?;
+        let mut session = engine.internal_session(BOOTSTRAP_ROLE, self.id, "retention")?;
         let done = self.delete_some(&mut *session).await;
-        ended(session, done).await
+        finish_transaction(session, done).await
     }
 
     async fn delete_some(&self, session: &mut dyn Session) -> Result<bool> {
-        let Old { table, order: (column, ty), condition, .. } = self;
-        let find = format!("SELECT {column} FROM {table} WHERE {condition} ORDER BY {column} LIMIT {MOST}");
-        let mut found = run(session, parsed(&find)?, &self.parameters).await?.rows;
+        let ExpiredRows { table, order: (column, ty), condition, .. } = self;
+        let find =
+            format!("SELECT {column} FROM {table} WHERE {condition} ORDER BY {column} LIMIT {DELETE_BATCH_ROWS}");
+        let mut found = run(session, parse_internal(&find)?, &self.parameters).await?.rows;
         let count = found.len();
         let Some(last) = found.pop().and_then(|mut row| row.pop()) else { return Ok(false) };
         let mut parameters = self.parameters.clone();
         parameters.push((ty.clone(), last));
         let delete = format!("DELETE FROM {table} WHERE {condition} AND {column} <= ${}", parameters.len());
-        run(session, parsed(&delete)?, &parameters).await?;
-        Ok(count == MOST)
+        run(session, parse_internal(&delete)?, &parameters).await?;
+        Ok(count == DELETE_BATCH_ROWS)
     }
 }

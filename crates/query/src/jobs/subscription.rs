@@ -5,8 +5,8 @@
 //! error the subscription is dropped, and the next one resumes from the stored offsets. If the broker has lost pending
 //! records, the consumer stops and reports an error.
 
-use super::batch::{Batch, Source, ended, parsed, reason, run};
-use super::offsets::{self, INVALIDATED, Position, Positions, taken_by_another};
+use super::batch::{Batch, Source, dead_letter_reason, finish_transaction, parse_internal, run};
+use super::offsets::{self, INVALIDATED, Position, Positions, concurrent_worker_error};
 use crate::broker;
 use crate::clock;
 use crate::ddl::quoted;
@@ -19,10 +19,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Minimum interval between refreshes of the broker's end offsets and of the stored positions.
-const SURVEY: Duration = Duration::from_secs(1);
+const OFFSET_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of dead-lettered records retried per batch.
-const AGAIN: usize = 100;
+const RETRY_BATCH_SIZE: usize = 100;
 
 /// The last column of the dead-letter table, unless an older release created the table.
 const RECORD_KEY: &str = "record_key";
@@ -33,7 +33,7 @@ pub(super) struct Subscription {
     reader: Box<dyn Reader>,
     /// The stored positions. The reader is at the same offsets.
     positions: Positions,
-    next_survey: Instant,
+    next_refresh: Instant,
 }
 
 /// A record, and its event or decoding error.
@@ -46,14 +46,14 @@ fn topic<'c>(batch: &Batch<'c>) -> Result<(&'c Arc<Table>, &'c BrokerTopic)> {
         .catalog
         .tables
         .get(&id)
-        .zip(batch.catalog.at_broker(id))
+        .zip(batch.catalog.broker_topic(id))
         .ok_or_else(|| Error::internal("topic of consumer is missing from the catalog"))
 }
 
-fn decoded(batch: &Batch<'_>, records: Vec<Record>) -> Result<Vec<Decoded>> {
+fn decode_records(batch: &Batch<'_>, records: Vec<Record>) -> Result<Vec<Decoded>> {
     let (table, at) = topic(batch)?;
     let with_event = |record| {
-        let event = broker::event(table, at, &record);
+        let event = broker::decode_event(table, at, &record);
         (record, event)
     };
     Ok(records.into_iter().map(with_event).collect())
@@ -70,24 +70,25 @@ fn next_offsets(positions: &Positions) -> Vec<i64> {
 impl Subscription {
     /// Waits briefly for the next records and processes them.
     pub(super) async fn step(last: Option<Subscription>, batch: &Batch<'_>) -> Result<Subscription> {
-        let (broker, at) = batch.engine.outside.broker(batch.catalog, batch.consumer.topic)?;
+        let (broker, at) = batch.engine.external.broker(batch.catalog, batch.consumer.topic)?;
         let mut this = match last.filter(|last| Arc::ptr_eq(&last.broker, &broker)) {
-            Some(last) if Instant::now() < last.next_survey => last,
+            Some(last) if Instant::now() < last.next_refresh => last,
             last => {
                 retry(batch).await?;
-                let began = Instant::now();
-                let positions = survey(batch, &*broker, at).await?;
+                let started = Instant::now();
+                let positions = refresh_positions(batch, &*broker, at).await?;
                 // With many partitions or a distant broker, limit this to about a tenth of the time.
-                let next_survey = Instant::now() + (10 * began.elapsed()).clamp(SURVEY, 10 * SURVEY);
+                let next_refresh = Instant::now()
+                    + (10 * started.elapsed()).clamp(OFFSET_REFRESH_INTERVAL, 10 * OFFSET_REFRESH_INTERVAL);
                 let reader = match last.filter(|last| next_offsets(&last.positions) == next_offsets(&positions)) {
                     Some(last) => last.reader,
                     None => broker.read(&at.name, &next_offsets(&positions)).await?,
                 };
-                Subscription { broker, reader, positions, next_survey }
+                Subscription { broker, reader, positions, next_refresh }
             }
         };
         let fetched = this.reader.fetch().await?;
-        batch.work_on(&mut this.positions, &decoded(batch, fetched.records)?).await?;
+        batch.process(&mut this.positions, &decode_records(batch, fetched.records)?).await?;
         // The last records may be followed by offsets that have no record.
         let mut passed = this.positions.clone();
         for (position, offset) in passed.values_mut().zip(fetched.offsets) {
@@ -110,14 +111,14 @@ async fn store(batch: &Batch<'_>, old: &Positions, new: &Positions) -> Result<()
     }
     let mut session = batch.session()?;
     let done = offsets::replace(&session.begin_statement().await?, batch.consumer, old, new).await;
-    ended(session, done).await
+    finish_transaction(session, done).await
 }
 
 /// Updates the stored positions from the broker's partition offsets. A new partition is read from its oldest record.
-async fn survey(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTopic) -> Result<Positions> {
+async fn refresh_positions(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTopic) -> Result<Positions> {
     let mut session = batch.session()?;
     let stored = offsets::read(&session.begin_statement().await?, batch.consumer).await;
-    let stored = ended(session, stored).await?;
+    let stored = finish_transaction(session, stored).await?;
     let extents = broker.extents(&at.name).await?;
     // A partition's end never moves backwards within one topic. If one has, no partition's offset can be trusted.
     let is_recreated =
@@ -143,7 +144,7 @@ async fn survey(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTopic) -> Res
     }
     store(batch, &stored, &positions).await?;
     let (waiting, since) = offsets::backlog(&positions);
-    batch.show_backlog(waiting, since);
+    batch.record_backlog(waiting, since);
     if gaps.is_empty() {
         return Ok(positions);
     }
@@ -167,11 +168,11 @@ async fn retry(batch: &Batch<'_>) -> Result<()> {
     let key = if has_keys { RECORD_KEY } else { "NULL::bytea" };
     let find = format!(
         "SELECT partition, record_offset, record_at, value, {key} FROM {rejected} WHERE retry \
-         ORDER BY partition, record_offset LIMIT {AGAIN}"
+         ORDER BY partition, record_offset LIMIT {RETRY_BATCH_SIZE}"
     );
     loop {
         let mut session = batch.session()?;
-        let found = run(&mut *session, parsed(&find)?, &[]).await;
+        let found = run(&mut *session, parse_internal(&find)?, &[]).await;
         let record = |row: Row| match <[Value; 5]>::try_from(row) {
             Ok([Value::Int4(partition), Value::Int8(offset), Value::TimestampTz(time), Value::Bytea(value), key]) => {
                 let key = if let Value::Bytea(key) = key { Some(key) } else { None };
@@ -179,24 +180,25 @@ async fn retry(batch: &Batch<'_>) -> Result<()> {
             }
             _ => Err(Error::internal("invalid row in dead-letter table")),
         };
-        let records = ended(session, found).await?.rows.into_iter().map(record).collect::<Result<Vec<_>>>()?;
+        let records =
+            finish_transaction(session, found).await?.rows.into_iter().map(record).collect::<Result<Vec<_>>>()?;
         if records.is_empty() {
             return Ok(());
         }
-        batch.work_on(&mut Retried, &decoded(batch, records)?).await?;
+        batch.process(&mut RetryQueue, &decode_records(batch, records)?).await?;
     }
 }
 
 /// Dead-letters the records that could not be decoded, and returns the events of the others.
 async fn events(batch: &Batch<'_>, session: &mut SqlSession, records: &[Decoded]) -> Result<Events> {
     for (record, error) in records.iter().filter_map(|(record, event)| Some((record, event.as_ref().err()?))) {
-        set_aside(batch, session, record, error).await?;
+        dead_letter(batch, session, record, error).await?;
     }
     let rows = records.iter().filter_map(|(_, event)| event.as_ref().ok().cloned()).collect();
     Ok(Events { topic: topic(batch)?.0.clone(), rows })
 }
 
-async fn set_aside(batch: &Batch<'_>, session: &mut SqlSession, record: &Record, error: &Error) -> Result<()> {
+async fn dead_letter(batch: &Batch<'_>, session: &mut SqlSession, record: &Record, error: &Error) -> Result<()> {
     let txn = session.begin_statement().await?;
     let table = events_table(&txn, batch.consumer.rejected)?;
     let mut new = vec![Value::Int4(record.partition), Value::Int8(record.offset)];
@@ -205,7 +207,7 @@ async fn set_aside(batch: &Batch<'_>, session: &mut SqlSession, record: &Record,
     let value = record.value.clone().unwrap_or_default();
     new.extend([Value::TimestampTz(record.time), Value::Bytea(value), Value::Bool(false)]);
     new.push(Value::TimestampTz(clock::now()));
-    new.extend(reason(error));
+    new.extend(dead_letter_reason(error));
     if has_key_column(&table) {
         new.push(record.key.clone().map_or(Value::Null, Value::Bytea));
     }
@@ -232,9 +234,9 @@ trait Queue: Send + Sync {
 
 impl Queue for Positions {
     async fn remove(&self, batch: &Batch<'_>, session: &mut SqlSession, records: &[Decoded]) -> Result<()> {
-        let mut behind = self.clone();
-        behind.removed(records);
-        offsets::replace(&session.begin_statement().await?, batch.consumer, self, &behind).await
+        let mut advanced = self.clone();
+        advanced.removed(records);
+        offsets::replace(&session.begin_statement().await?, batch.consumer, self, &advanced).await
     }
 
     fn removed(&mut self, records: &[Decoded]) {
@@ -247,16 +249,16 @@ impl Queue for Positions {
 }
 
 /// The queue of dead-lettered records that are marked for retry.
-struct Retried;
+struct RetryQueue;
 
-impl Queue for Retried {
+impl Queue for RetryQueue {
     async fn remove(&self, batch: &Batch<'_>, session: &mut SqlSession, records: &[Decoded]) -> Result<()> {
         let rejected = quoted(&batch.consumer.definition.rejected());
         let delete = format!("DELETE FROM {rejected} WHERE partition = $1 AND record_offset = $2 AND retry");
         for (record, _) in records {
             let key = [(SqlType::Int4, Value::Int4(record.partition)), (SqlType::Int8, Value::Int8(record.offset))];
-            if run(session, parsed(&delete)?, &key).await?.count != 1 {
-                return Err(taken_by_another());
+            if run(session, parse_internal(&delete)?, &key).await?.count != 1 {
+                return Err(concurrent_worker_error());
             }
         }
         Ok(())
@@ -271,7 +273,7 @@ impl<Q: Queue> Source<Decoded> for Q {
 
     async fn reject(&self, batch: &Batch<'_>, session: &mut SqlSession, record: &Decoded, error: &Error) -> Result<()> {
         self.remove(batch, session, std::slice::from_ref(record)).await?;
-        set_aside(batch, session, &record.0, error).await
+        dead_letter(batch, session, &record.0, error).await
     }
 
     fn committed(&mut self, records: &[Decoded]) -> usize {

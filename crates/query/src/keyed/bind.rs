@@ -196,7 +196,7 @@ impl Update {
         let mut named: Vec<(String, SqlType)> = table.columns.iter().map(|c| (c.name.clone(), c.ty.clone())).collect();
         named.extend(parameters.iter().enumerate().map(|(n, ty)| (format!("${}", n + 1), ty.clone())));
         let schema = rows::schema_of(named.iter().map(|(n, ty)| (n.as_str(), ty)));
-        let df_schema = rows::under_name(alias, &schema)?;
+        let df_schema = rows::qualified_schema(alias, &schema)?;
         let (mut positions, mut values) = (vec![], vec![]);
         let known = |e: &Expr| column(table, alias, e);
         let formulas = assignments

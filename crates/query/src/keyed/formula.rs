@@ -46,14 +46,14 @@ impl Formula {
         match expr {
             Expr::Nested(inner) => Self::of(inner, ty, table, parameters, column),
             Expr::BinaryOp { left, op, right } => {
-                let how = match op {
+                let operator = match op {
                     BinaryOperator::Plus => Arithmetic::Add,
                     BinaryOperator::Minus => Arithmetic::Subtract,
                     BinaryOperator::Multiply => Arithmetic::Multiply,
                     _ => return None,
                 };
                 let side = |e: &Expr| Self::of(e, ty, table, parameters, column).map(Box::new);
-                Some(Formula::Arithmetic(how, side(left)?, side(right)?, ty.clone()))
+                Some(Formula::Arithmetic(operator, side(left)?, side(right)?, ty.clone()))
             }
             _ => None,
         }
@@ -63,14 +63,17 @@ impl Formula {
     ///
     /// # Errors
     /// Any error from `given`.
-    pub(super) fn with(&self, given: &impl Fn(usize) -> Result<Value>) -> Result<SiteExpr> {
+    pub(super) fn bind_parameters(&self, given: &impl Fn(usize) -> Result<Value>) -> Result<SiteExpr> {
         Ok(match self {
             Formula::Column(position, ty) => SiteExpr::Column { source: 0, position: *position, ty: ty.clone() },
             Formula::Parameter(at, ty) => SiteExpr::Value(ty.clone(), given(*at)?),
             Formula::Number(ty, value) => SiteExpr::Value(ty.clone(), value.clone()),
-            Formula::Arithmetic(how, left, right, ty) => {
-                SiteExpr::Arithmetic(*how, Box::new(left.with(given)?), Box::new(right.with(given)?), ty.clone())
-            }
+            Formula::Arithmetic(operator, left, right, ty) => SiteExpr::Arithmetic(
+                *operator,
+                Box::new(left.bind_parameters(given)?),
+                Box::new(right.bind_parameters(given)?),
+                ty.clone(),
+            ),
         })
     }
 }

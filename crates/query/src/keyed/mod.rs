@@ -77,15 +77,15 @@ pub(crate) async fn run(
         Some(ref key) => plan.candidates(key),
     };
     let key = key.unwrap_or_default();
-    crate::metrics::statement_over(rows.len());
+    crate::metrics::record_statement(rows.len());
     match &plan.action {
         Action::Select { positions, columns } => {
             let mut out = vec![];
-            let alone = rows.len() == 1;
+            let is_single_fragment = rows.len() == 1;
             for at in rows {
                 let fragment = plan.fragment(at);
-                let found = if alone {
-                    txn.get_alone(&fragment, &key, positions).await?
+                let found = if is_single_fragment {
+                    txn.get_single_row(&fragment, &key, positions).await?
                 } else {
                     txn.get(&fragment, &key).await?
                 };
@@ -98,7 +98,7 @@ pub(crate) async fn run(
         }
         Action::Update(update) => {
             if rows.len() == 1
-                && let Some(set) = update.at_site(param_types, params, zone)?
+                && let Some(set) = update.site_expressions(param_types, params, zone)?
                 && let Some(found) = txn.update_row(&plan.fragment(rows.start), &key, &set).await?
             {
                 return Ok(Some(done("UPDATE", u64::from(found))));
@@ -133,12 +133,12 @@ impl Plan {
     }
 
     /// Returns true if the statement is read-only.
-    pub(crate) fn reads(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         matches!(self.action, Action::Select { .. })
     }
 
     /// Returns true if the plan was bound against `catalog` and can run without rebinding.
-    pub(crate) fn is_of(&self, catalog: &Arc<Catalog>) -> bool {
+    pub(crate) fn is_bound_to(&self, catalog: &Arc<Catalog>) -> bool {
         Arc::ptr_eq(catalog, &self.catalog)
     }
 
@@ -160,7 +160,7 @@ impl Plan {
             if value.is_null() {
                 return Ok(None);
             }
-            match assign::equal(value, ty, &column.ty, zone)? {
+            match assign::convert_exact(value, ty, &column.ty, zone)? {
                 Some(value) => key.push(value),
                 None => return Ok(None),
             }
@@ -197,13 +197,18 @@ impl Plan {
 
 impl Update {
     /// Binds the parameters into expressions for the site to evaluate, if the update can be pushed down.
-    fn at_site(&self, types: &[SqlType], params: &[Value], zone: &Zone) -> Result<Option<Vec<(usize, SiteExpr)>>> {
+    fn site_expressions(
+        &self,
+        types: &[SqlType],
+        params: &[Value],
+        zone: &Zone,
+    ) -> Result<Option<Vec<(usize, SiteExpr)>>> {
         let Some(formulas) = &self.formulas else { return Ok(None) };
         let given = |at: usize| match (types.get(at), params.get(at), self.parameters.get(at)) {
             (Some(from), Some(value), Some(to)) => assign::convert(value.clone(), from, to, zone),
             _ => Err(dml::params::undefined(at)),
         };
-        let set = self.positions.iter().zip(formulas).map(|(at, formula)| Ok((*at, formula.with(&given)?)));
+        let set = self.positions.iter().zip(formulas).map(|(at, formula)| Ok((*at, formula.bind_parameters(&given)?)));
         set.collect::<Result<_>>().map(Some)
     }
 

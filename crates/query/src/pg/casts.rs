@@ -5,7 +5,7 @@
 //! `time(p)` round it. A cast that the optimizer would wrongly treat as monotonic or lossless becomes a function too.
 //! All other casts stay the planner's, so that its optimizations see them.
 
-use super::functions::{from_float, interval_of, of_interval_text};
+use super::functions::{from_float, interval_from_text, interval_to_text};
 use super::zones;
 use crate::ddl::sql_type;
 use crate::dml::assign::convert;
@@ -203,7 +203,14 @@ fn differs(source: &SqlType, target: &SqlType, metadata: &HashMap<String, String
         // DataFusion rewrites `CAST(x) > 1` to `x > 1`, which is wrong if the cast rounds.
         (a, b) if scale(a).zip(scale(b)).is_some_and(|(from, to)| to < from) => true,
         // Arrow's clocks show UTC.
-        (a, b) if moment(a) && moment(b) && zones::matters(a) != zones::matters(b) && !zone.is_utc() => true,
+        (a, b)
+            if moment(a)
+                && moment(b)
+                && zones::is_zone_dependent(a) != zones::is_zone_dependent(b)
+                && !zone.is_utc() =>
+        {
+            true
+        }
         (_, b) => b.second_digits().is_some(),
     })
 }
@@ -273,7 +280,7 @@ impl ScalarUDFImpl for CastTo {
 fn cast_item(from: &SqlType, item: &Value, to: &SqlType, zone: &Zone) -> atoll_model::Result<Value> {
     let from = if *from == SqlType::Interval { &SqlType::Text } else { from };
     let cast = cast_value(from, item, to, zone)?;
-    Ok(if *to == SqlType::Interval && !cast.is_null() { Value::Text(interval_of(&cast)) } else { cast })
+    Ok(if *to == SqlType::Interval && !cast.is_null() { Value::Text(interval_to_text(&cast)) } else { cast })
 }
 
 /// A value of one type as one of another.
@@ -327,7 +334,7 @@ fn cast_value(from: &SqlType, value: &Value, to: &SqlType, zone: &Zone) -> atoll
             Value::Text(cut(text, *n, matches!(to, SqlType::Char(_))))
         }
         (Value::Text(text), SqlType::Text | SqlType::Varchar(None)) => Value::Text(text.clone()),
-        (Value::Text(text), SqlType::Interval) => of_interval_text(text)?,
+        (Value::Text(text), SqlType::Interval) => interval_from_text(text)?,
         (Value::Text(text), SqlType::Numeric(limits)) => {
             let (unscaled, scale) = atoll_model::text::parse_numeric_exact(text)?;
             let wanted = limits.map_or(atoll_model::UNCONSTRAINED_SCALE, |(_, s)| s);
@@ -376,7 +383,7 @@ fn cast_value(from: &SqlType, value: &Value, to: &SqlType, zone: &Zone) -> atoll
 fn written(from: &SqlType, value: &Value, zone: &Zone) -> String {
     match value {
         Value::Bool(b) => b.to_string(),
-        value if *from == SqlType::Interval => interval_of(value),
+        value if *from == SqlType::Interval => interval_to_text(value),
         // Without the padding of char(n).
         Value::Text(text) => text.clone(),
         value => atoll_model::text::to_text_in(from, value, zone),

@@ -16,7 +16,9 @@ pub(crate) mod zones;
 
 pub use catalogs::schemas;
 pub(crate) use functions::{AdvisoryCall, AdvisoryScope, OID, VECTOR, VectorArrays, vectors_as_text};
-pub use functions::{SessionAccess, SessionHooks, expression_asks_session, operators, plan_asks_session, register};
+pub use functions::{
+    SessionAccess, SessionHooks, expression_depends_on_session, operators, plan_depends_on_session, register,
+};
 pub use parse::Statement;
 
 use atoll_model::{Catalog, Error, ErrorKind, Result};

@@ -59,7 +59,7 @@ pub(crate) fn resolve(expr: Expr, ty: &SqlType) -> Result<Expr> {
         SqlType::Char(_) => ScalarValue::Utf8(Some(text.trim_end_matches(' ').to_owned())),
         SqlType::Varchar(_) | SqlType::Text => return Ok(expr),
         // Which date or moment it is, the session decides when the cast is made.
-        ty if zones::decides(ty, text) => {
+        ty if zones::is_session_dependent(ty, text) => {
             let field = ty.without_second_digits().field("", true);
             let name = match &expr {
                 Expr::Alias(alias) => Some(alias.name.clone()),

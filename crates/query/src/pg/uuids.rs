@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use uuid::Uuid;
 
 /// Number of bits in the sub-millisecond fraction.
-const FRACTION: u32 = 12;
+const FRACTION_BITS: u32 = 12;
 
 /// Bit offset of the timestamp.
-const TIME: u32 = 80;
+const TIME_SHIFT: u32 = 80;
 
 /// The version field, shifted into position.
 const VERSION: u128 = 7 << 76;
@@ -22,12 +22,12 @@ static LAST: AtomicU64 = AtomicU64::new(0);
 
 fn ticks(micros: i64) -> u64 {
     let micros = u64::try_from(micros).unwrap_or_default();
-    ((micros / 1000) << FRACTION) + (((micros % 1000) << FRACTION) / 1000)
+    ((micros / 1000) << FRACTION_BITS) + (((micros % 1000) << FRACTION_BITS) / 1000)
 }
 
 fn of_ticks(ticks: u64, random: u128) -> Uuid {
-    let (millis, fraction) = (u128::from(ticks >> FRACTION), u128::from(ticks & ((1 << FRACTION) - 1)));
-    Uuid::from_u128((millis << TIME) | VERSION | (fraction << 64) | random)
+    let (millis, fraction) = (u128::from(ticks >> FRACTION_BITS), u128::from(ticks & ((1 << FRACTION_BITS) - 1)));
+    Uuid::from_u128((millis << TIME_SHIFT) | VERSION | (fraction << 64) | random)
 }
 
 /// Generates the next UUID.
@@ -52,17 +52,17 @@ pub(crate) fn of_record(topic: &str, record: &Record) -> String {
     // Use FNV-1a, because the hash must be stable across releases.
     let topic = topic.bytes().fold(0x811c_9dc5, |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
     let place = u64::from(topic.wrapping_add_signed(record.partition));
-    let millis = ticks(record.time) >> FRACTION;
+    let millis = ticks(record.time) >> FRACTION_BITS;
     let rest = (1 << 63) | ((place & 0xf_ffff) << 42) | (record.offset.unsigned_abs() & ((1 << 42) - 1));
-    let uuid = of_ticks((millis << FRACTION) | (place >> 20), rest.into());
+    let uuid = of_ticks((millis << FRACTION_BITS) | (place >> 20), rest.into());
     uuid.hyphenated().encode_lower(&mut Uuid::encode_buffer()).to_owned()
 }
 
 /// Returns the time of a version 7 UUID, in microseconds since the Unix epoch.
 pub(crate) fn time_of(uuid: &str) -> Option<i64> {
     let uuid = Uuid::parse_str(uuid).ok().filter(|uuid| uuid.get_version_num() == 7)?.as_u128();
-    let (millis, fraction) = (uuid >> TIME, (uuid >> 64) & ((1 << FRACTION) - 1));
-    i64::try_from(millis * 1000 + ((fraction * 1000) >> FRACTION)).ok()
+    let (millis, fraction) = (uuid >> TIME_SHIFT, (uuid >> 64) & ((1 << FRACTION_BITS) - 1));
+    i64::try_from(millis * 1000 + ((fraction * 1000) >> FRACTION_BITS)).ok()
 }
 
 #[cfg(test)]
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_grow_and_tell_their_time() {
+    fn uuids_increase_and_encode_their_time() {
         let before = clock::now();
         let made: Vec<String> = (0..10_000).map(|_| next().to_string()).collect();
         assert!(made.is_sorted_by(|a, b| a < b));

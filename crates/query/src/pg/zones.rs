@@ -19,7 +19,7 @@ use datafusion::optimizer::AnalyzerRule;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SessionZone(pub(crate) Zone);
 
-crate::carried::carried!(SessionZone, "atoll_zone");
+crate::config_extension::impl_config_extension!(SessionZone, "atoll_zone");
 
 static UTC: Zone = Zone::UTC;
 
@@ -29,20 +29,20 @@ pub(crate) fn of(options: &ConfigOptions) -> &Zone {
 }
 
 /// Returns true if the text format of the type depends on the time zone.
-pub(crate) fn matters(ty: &SqlType) -> bool {
+pub(crate) fn is_zone_dependent(ty: &SqlType) -> bool {
     match ty {
         SqlType::TimestampTz(_) => true,
-        SqlType::Array(item) => matters(item),
+        SqlType::Array(item) => is_zone_dependent(item),
         _ => false,
     }
 }
 
 /// Returns true if parsing `given` as this type depends on the session's time zone or date order.
-pub(crate) fn decides(ty: &SqlType, given: &str) -> bool {
+pub(crate) fn is_session_dependent(ty: &SqlType, given: &str) -> bool {
     match ty {
         SqlType::Array(item) => has_date(item),
-        SqlType::TimestampTz(_) => text::is_local(given) || text::is_ordered(given),
-        ty => has_date(ty) && text::is_ordered(given),
+        SqlType::TimestampTz(_) => text::depends_on_time_zone(given) || text::depends_on_date_order(given),
+        ty => has_date(ty) && text::depends_on_date_order(given),
     }
 }
 
@@ -51,7 +51,7 @@ fn has_date(ty: &SqlType) -> bool {
 }
 
 /// Resolves the literals in the plan of a stored definition, interpreting them in UTC.
-pub(crate) fn stored(plan: LogicalPlan) -> Result<LogicalPlan, DataFusionError> {
+pub(crate) fn resolve_stored_literals(plan: LogicalPlan) -> Result<LogicalPlan, DataFusionError> {
     let plan = UnknownLiterals.analyze(plan, &ConfigOptions::default())?;
     let read = |expr: Expr| match cast_literal(&expr) {
         Some((ty, text)) => {
@@ -68,7 +68,7 @@ pub(crate) fn stored(plan: LogicalPlan) -> Result<LogicalPlan, DataFusionError> 
 fn cast_literal(expr: &Expr) -> Option<(SqlType, &str)> {
     let Expr::Cast(cast) = expr else { return None };
     let (ty, text) = (SqlType::of_field(&cast.field)?, literal(&cast.expr)?);
-    decides(&ty, text).then_some((ty, text))
+    is_session_dependent(&ty, text).then_some((ty, text))
 }
 
 /// Rejects a definition whose date or timestamp literals would change meaning when it is used. Outside UTC, a timestamp
@@ -80,7 +80,7 @@ pub(crate) fn check_definition(expr: &Expr, zone: &Zone) -> Result<()> {
     let mut found = None;
     if *zone != Zone::UTC {
         let changes = |ty: &SqlType, given: &str| {
-            (!zone.is_utc() && matters(ty) && text::is_local(given))
+            (!zone.is_utc() && is_zone_dependent(ty) && text::depends_on_time_zone(given))
                 || text::parse_in(ty, given, zone).ok() != text::parse(ty, given).ok()
         };
         let _ = expr.apply(|e| {
@@ -89,11 +89,15 @@ pub(crate) fn check_definition(expr: &Expr, zone: &Zone) -> Result<()> {
         });
     }
     let Some((ty, given)) = found else { return Ok(()) };
-    let meant =
+    let unambiguous =
         text::to_text_in(&ty, &text::parse_in(&ty, &given, zone)?, &zone.clone().with_dates(DateStyle::default()));
-    let why = if matters(&ty) && text::is_local(&given) { "without a UTC offset" } else { "with the year last" };
-    Err(Error::unsupported(format!("cannot use \"{given}\" {why} in a stored definition"))
-        .hint(format!("Use '{meant}' instead.")))
+    let problem = if is_zone_dependent(&ty) && text::depends_on_time_zone(&given) {
+        "without a UTC offset"
+    } else {
+        "with the year last"
+    };
+    Err(Error::unsupported(format!("cannot use \"{given}\" {problem} in a stored definition"))
+        .hint(format!("Use '{unambiguous}' instead.")))
 }
 
 /// Applies [`check_definition`] to every expression of a plan.

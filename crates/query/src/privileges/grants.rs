@@ -2,11 +2,12 @@
 //! changes, the grantor, and the warnings that PostgreSQL would issue.
 
 use super::Identity;
-use crate::ddl::{self, Bound, Step};
+use crate::ddl::{self, BoundDdl, DdlStep};
 use crate::pg::parse::{GrantObjects, GrantPrivileges, Owned, RoleName, Statement};
 use crate::syntax::fold;
 use atoll_model::{
-    BLOBS, Catalog, CatalogCommand, Error, ErrorKind, Grant, NamedObject, Privileges, Result, SYSTEM_SCHEMA, Securable,
+    BLOBS_TABLE, Catalog, CatalogCommand, Error, ErrorKind, Grant, NamedObject, Privileges, Result, SYSTEM_SCHEMA,
+    Securable,
 };
 use datafusion::sql::sqlparser::ast::{AlterTableOperation, Owner, Statement as Ast};
 
@@ -14,31 +15,31 @@ use datafusion::sql::sqlparser::ast::{AlterTableOperation, Owner, Statement as A
 ///
 /// # Errors
 /// Fails if the statement is invalid, or names an object or role that does not exist.
-pub(crate) fn bind(statement: &Statement, catalog: &Catalog, who: &Identity) -> Result<Option<Bound>> {
+pub(crate) fn bind(statement: &Statement, catalog: &Catalog, identity: &Identity) -> Result<Option<BoundDdl>> {
     Ok(Some(match statement {
-        Statement::Grant(grant) if names_blobs(&grant.on) && catalog.table(BLOBS).is_none() => {
-            let mut bound = privileges(grant, &catalog.apply(&CatalogCommand::CreateBlobs)?, who)?;
-            bound.steps.insert(0, Step::Apply(CatalogCommand::CreateBlobs));
+        Statement::Grant(grant) if names_blobs(&grant.on) && catalog.table(BLOBS_TABLE).is_none() => {
+            let mut bound = bind_privileges(grant, &catalog.apply(&CatalogCommand::CreateBlobs)?, identity)?;
+            bound.steps.insert(0, DdlStep::Apply(CatalogCommand::CreateBlobs));
             bound
         }
-        Statement::Grant(grant) => privileges(grant, catalog, who)?,
+        Statement::Grant(grant) => bind_privileges(grant, catalog, identity)?,
         Statement::GrantRoles { roles, members, option, revoke } => {
-            membership(roles, members, *option, *revoke, catalog, who)?
+            bind_membership(roles, members, *option, *revoke, catalog, identity)?
         }
         Statement::CreateRole { name, attributes, if_not_exists } if !attributes.in_roles.is_empty() => {
             let mut bound = ddl::create_role(name, attributes, *if_not_exists, catalog)?;
             // With IF NOT EXISTS, an existing role is left unchanged.
             if !bound.steps.is_empty() {
                 for role in &attributes.in_roles {
-                    let (role, member, grantor) = (role.clone(), name.clone(), who.current_user.to_string());
+                    let (role, member, grantor) = (role.clone(), name.clone(), identity.current_user.to_string());
                     bound.apply(CatalogCommand::GrantRole { role, member, admin: false, grantor });
                 }
             }
             bound
         }
-        Statement::AlterRole { role, attributes } => ddl::alter_role(named(role, who)?, attributes)?,
+        Statement::AlterRole { role, attributes } => ddl::alter_role(resolve_role_name(role, identity)?, attributes)?,
         Statement::SetOwner { name, kind, if_exists, owner } => {
-            give_away(name, *kind, *if_exists, &named(owner, who)?, catalog)?
+            bind_set_owner(name, *kind, *if_exists, &resolve_role_name(owner, identity)?, catalog)?
         }
         Statement::Sql(ast) => match ast.as_ref() {
             Ast::AlterTable(alter) => match alter.operations.as_slice() {
@@ -52,23 +53,29 @@ pub(crate) fn bind(statement: &Statement, catalog: &Catalog, who: &Identity) -> 
                         Owner::CurrentRole | Owner::CurrentUser => RoleName::CurrentUser,
                         Owner::SessionUser => RoleName::SessionUser,
                     };
-                    Bound::one("ALTER TABLE", CatalogCommand::SetOwner { relation: name, owner: named(&owner, who)? })
+                    BoundDdl::single(
+                        "ALTER TABLE",
+                        CatalogCommand::SetOwner { relation: name, owner: resolve_role_name(&owner, identity)? },
+                    )
                 }
                 _ => return Ok(None),
             },
             _ => return Ok(None),
         },
         Statement::ReassignOwned { from, to } => {
-            let mut bound = Bound::of("REASSIGN OWNED");
+            let mut bound = BoundDdl::empty("REASSIGN OWNED");
             for from in from {
-                bound.apply(CatalogCommand::ReassignOwned { from: named(from, who)?, to: named(to, who)? });
+                bound.apply(CatalogCommand::ReassignOwned {
+                    from: resolve_role_name(from, identity)?,
+                    to: resolve_role_name(to, identity)?,
+                });
             }
             bound
         }
         Statement::DropOwned { roles } => {
-            let mut bound = Bound::of("DROP OWNED");
+            let mut bound = BoundDdl::empty("DROP OWNED");
             for role in roles {
-                bound.apply(CatalogCommand::RevokeAll { role: named(role, who)? });
+                bound.apply(CatalogCommand::RevokeAll { role: resolve_role_name(role, identity)? });
             }
             bound
         }
@@ -77,30 +84,32 @@ pub(crate) fn bind(statement: &Statement, catalog: &Catalog, who: &Identity) -> 
 }
 
 /// Binds `ALTER … OWNER TO`.
-fn give_away(name: &str, kind: Owned, if_exists: bool, owner: &str, catalog: &Catalog) -> Result<Bound> {
+fn bind_set_owner(name: &str, kind: Owned, if_exists: bool, owner: &str, catalog: &Catalog) -> Result<BoundDdl> {
     let object = catalog.names.get(name);
     let consumer = catalog.consumer(name).filter(|_| kind == Owned::Consumer);
-    let (tag, what, fits) = match kind {
+    let (tag, kind_name, kind_matches) = match kind {
         Owned::View => ("ALTER VIEW", "view", matches!(object, Some(NamedObject::View(_)))),
         Owned::Sequence => ("ALTER SEQUENCE", "sequence", matches!(object, Some(NamedObject::Sequence(_)))),
         Owned::Materialized => {
-            let fits = catalog.table(name).is_some_and(|table| catalog.materialized.contains_key(&table.id));
-            ("ALTER MATERIALIZED VIEW", "materialized view", fits)
+            let kind_matches = catalog.table(name).is_some_and(|table| catalog.materialized.contains_key(&table.id));
+            ("ALTER MATERIALIZED VIEW", "materialized view", kind_matches)
         }
         Owned::Topic => ("ALTER TOPIC", "topic", catalog.is_topic(name)),
         Owned::Consumer => ("ALTER CONSUMER", "consumer", consumer.is_some()),
         Owned::Endpoint => ("ALTER ENDPOINT", "endpoint", catalog.endpoint(name).is_some()),
     };
-    if !fits {
+    if !kind_matches {
         let missing = match (kind, object) {
             (Owned::Consumer | Owned::Endpoint, _) => {
-                Error::new(ErrorKind::UndefinedObject, format!("{what} {name} does not exist"))
+                Error::new(ErrorKind::UndefinedObject, format!("{kind_name} {name} does not exist"))
             }
             (_, None) => ddl::undefined_table(name),
-            (_, Some(_)) => return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a {what}"))),
+            (_, Some(_)) => {
+                return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a {kind_name}")));
+            }
         };
         return if if_exists {
-            Ok(Bound::skipped(tag, "00000", format!("{}, skipping", missing.message())))
+            Ok(BoundDdl::skipped(tag, "00000", format!("{}, skipping", missing.message())))
         } else {
             Err(missing)
         };
@@ -110,7 +119,7 @@ fn give_away(name: &str, kind: Owned, if_exists: bool, owner: &str, catalog: &Ca
         Some(consumer) => vec![consumer.definition.waiting(), consumer.definition.rejected()],
         None => vec![name.to_owned()],
     };
-    let mut bound = Bound::of(tag);
+    let mut bound = BoundDdl::empty(tag);
     for relation in relations {
         bound.apply(CatalogCommand::SetOwner { relation, owner: owner.to_owned() });
     }
@@ -118,44 +127,44 @@ fn give_away(name: &str, kind: Owned, if_exists: bool, owner: &str, catalog: &Ca
 }
 
 /// Resolves a role specification to a role name. Rejects PUBLIC.
-fn named(role: &RoleName, who: &Identity) -> Result<String> {
-    grantee(role, who)?.ok_or_else(|| Error::new(ErrorKind::Syntax, "PUBLIC cannot be used as a role name here"))
+fn resolve_role_name(role: &RoleName, identity: &Identity) -> Result<String> {
+    grantee(role, identity)?.ok_or_else(|| Error::new(ErrorKind::Syntax, "PUBLIC cannot be used as a role name here"))
 }
 
-fn grantee(role: &RoleName, who: &Identity) -> Result<Option<String>> {
+fn grantee(role: &RoleName, identity: &Identity) -> Result<Option<String>> {
     Ok(match role {
         RoleName::Named(name) => Some(name.clone()),
-        RoleName::CurrentUser => Some(who.current_user.to_string()),
-        RoleName::SessionUser => Some(who.session_user.to_string()),
+        RoleName::CurrentUser => Some(identity.current_user.to_string()),
+        RoleName::SessionUser => Some(identity.session_user.to_string()),
         RoleName::Public => None,
     })
 }
 
-fn membership(
+fn bind_membership(
     roles: &[String],
     members: &[RoleName],
     option: bool,
     revoke: bool,
     catalog: &Catalog,
-    who: &Identity,
-) -> Result<Bound> {
-    let mut bound = Bound::of(if revoke { "REVOKE ROLE" } else { "GRANT ROLE" });
+    identity: &Identity,
+) -> Result<BoundDdl> {
+    let mut bound = BoundDdl::empty(if revoke { "REVOKE ROLE" } else { "GRANT ROLE" });
     for role in roles {
         for member in members {
-            let member = named(member, who)?;
-            let is = catalog.access.members.get(role).and_then(|m| m.get(&member));
-            let there = catalog.roles.contains_key(role) && catalog.roles.contains_key(&member);
+            let member = resolve_role_name(member, identity)?;
+            let existing = catalog.access.members.get(role).and_then(|m| m.get(&member));
+            let roles_exist = catalog.roles.contains_key(role) && catalog.roles.contains_key(&member);
             let role = role.clone();
-            if there && !revoke && is.is_some_and(|m| m.admin || !option) {
+            if roles_exist && !revoke && existing.is_some_and(|m| m.admin || !option) {
                 bound.notice("00000", format!("role \"{member}\" is already a member of role \"{role}\""));
             }
-            if there && revoke && is.is_none() {
+            if roles_exist && revoke && existing.is_none() {
                 bound.warning("01000", format!("role \"{member}\" is not a member of role \"{role}\""));
             }
             bound.apply(if revoke {
                 CatalogCommand::RevokeRole { role, member, admin_only: option }
             } else {
-                CatalogCommand::GrantRole { role, member, admin: option, grantor: who.current_user.to_string() }
+                CatalogCommand::GrantRole { role, member, admin: option, grantor: identity.current_user.to_string() }
             });
         }
     }
@@ -164,47 +173,47 @@ fn membership(
 
 /// The target of a GRANT: its name (`None` for the schema), its catalog identity, and its kind as named in PostgreSQL's
 /// messages.
-struct Object {
+struct GrantTarget {
     relation: Option<String>,
     securable: Securable,
     kind: &'static str,
 }
 
-fn privileges(grant: &GrantPrivileges, catalog: &Catalog, who: &Identity) -> Result<Bound> {
+fn bind_privileges(grant: &GrantPrivileges, catalog: &Catalog, identity: &Identity) -> Result<BoundDdl> {
     let revoke = grant.revoke.is_some();
-    let mut bound = Bound::of(if revoke { "REVOKE" } else { "GRANT" });
-    let grantees: Vec<Option<String>> = grant.roles.iter().map(|r| grantee(r, who)).collect::<Result<_>>()?;
+    let mut bound = BoundDdl::empty(if revoke { "REVOKE" } else { "GRANT" });
+    let grantees: Vec<Option<String>> = grant.roles.iter().map(|r| grantee(r, identity)).collect::<Result<_>>()?;
     for name in grantees.iter().flatten() {
         catalog.role_named(name)?;
     }
     if grant.on == GrantObjects::Database {
-        return connect_only(grant, bound);
+        return bind_database_grant(grant, bound);
     }
-    for object in objects(&grant.on, catalog)? {
-        let possible = catalog.privileges_on(object.securable);
-        let wanted = wanted(grant, possible, &object)?;
-        if object.securable == Securable::Schema && revoke && wanted.contain(Privileges::USAGE) {
+    for object in resolve_targets(&grant.on, catalog)? {
+        let possible = catalog.applicable_privileges(object.securable);
+        let requested = requested_privileges(grant, possible, &object)?;
+        if object.securable == Securable::Schema && revoke && requested.contains(Privileges::USAGE) {
             return Err(Error::unsupported("revoking USAGE on schema public is not supported")
                 .hint("Use REVOKE CREATE ON SCHEMA public, or revoke privileges on the objects in the schema."));
         }
-        let (grantor, may_give) = catalog.grantor_for(&who.current_user, object.securable, wanted);
-        let given = wanted.both(may_give);
+        let (grantor, grantable) = catalog.grantor_for(&identity.current_user, object.securable, requested);
+        let granted = requested.intersection(grantable);
         let name = object.relation.as_deref().unwrap_or("public");
-        if may_give.is_empty() && catalog.privileges_of(&who.current_user, object.securable).is_empty() {
+        if grantable.is_empty() && catalog.privileges_of(&identity.current_user, object.securable).is_empty() {
             return Err(super::insufficient(format!("permission denied for {} {name}", object.kind)));
         }
         // ALL means all privileges that the grantor may grant.
-        if given.is_empty() || (given != wanted && !is_all(grant)) {
-            let few = if given.is_empty() { "no" } else { "not all" };
+        if granted.is_empty() || (granted != requested && !is_all(grant)) {
+            let quantifier = if granted.is_empty() { "no" } else { "not all" };
             let (verb, sqlstate) = if revoke { ("could be revoked", "01006") } else { ("were granted", "01007") };
-            bound.warning(sqlstate, format!("{few} privileges {verb} for \"{name}\""));
+            bound.warning(sqlstate, format!("{quantifier} privileges {verb} for \"{name}\""));
         }
-        if given.is_empty() {
+        if granted.is_empty() {
             continue;
         }
         let change = Grant {
             relation: object.relation,
-            privileges: given,
+            privileges: granted,
             grantees: grantees.clone(),
             grantor,
             grantable: grant.option,
@@ -222,28 +231,28 @@ fn is_all(grant: &GrantPrivileges) -> bool {
 }
 
 /// Returns the privileges that the statement names. Fails if one does not apply to the object.
-fn wanted(grant: &GrantPrivileges, possible: Privileges, object: &Object) -> Result<Privileges> {
+fn requested_privileges(grant: &GrantPrivileges, possible: Privileges, object: &GrantTarget) -> Result<Privileges> {
     if is_all(grant) {
         return Ok(possible);
     }
-    let mut wanted = Privileges::NONE;
+    let mut requested = Privileges::NONE;
     for name in &grant.privileges {
-        let privilege = Privileges::named(name).ok_or_else(|| {
+        let privilege = Privileges::from_name(name).ok_or_else(|| {
             Error::new(ErrorKind::Syntax, format!("unrecognized privilege type \"{}\"", name.to_lowercase()))
         })?;
-        if !possible.contain(privilege) {
+        if !possible.contains(privilege) {
             let kind = if object.kind == "view" { "table" } else { object.kind };
             let kind = if kind == "table" { "relation" } else { kind };
             return Err(Error::new(ErrorKind::InvalidGrant, format!("invalid privilege type {name} for {kind}")));
         }
-        wanted = wanted.and(privilege);
+        requested = requested.union(privilege);
     }
-    Ok(wanted)
+    Ok(requested)
 }
 
 /// Binds GRANT or REVOKE on the database. Only GRANT CONNECT is accepted. It has no effect, because every role that can
 /// log in may connect.
-fn connect_only(grant: &GrantPrivileges, bound: Bound) -> Result<Bound> {
+fn bind_database_grant(grant: &GrantPrivileges, bound: BoundDdl) -> Result<BoundDdl> {
     if grant.revoke.is_none() && !grant.option && grant.privileges.iter().all(|p| p == "CONNECT") {
         return Ok(bound);
     }
@@ -254,14 +263,17 @@ ON SCHEMA public.",
 }
 
 fn names_blobs(on: &GrantObjects) -> bool {
-    matches!(on, GrantObjects::Relations(names) if names.iter().any(|name| name == BLOBS))
+    matches!(on, GrantObjects::Relations(names) if names.iter().any(|name| name == BLOBS_TABLE))
 }
 
-fn objects(on: &GrantObjects, catalog: &Catalog) -> Result<Vec<Object>> {
-    let relation =
-        |name: &String, kind, id| Object { relation: Some(name.clone()), securable: Securable::Relation(id), kind };
+fn resolve_targets(on: &GrantObjects, catalog: &Catalog) -> Result<Vec<GrantTarget>> {
+    let relation = |name: &String, kind, id| GrantTarget {
+        relation: Some(name.clone()),
+        securable: Securable::Relation(id),
+        kind,
+    };
     Ok(match on {
-        GrantObjects::Schema => vec![Object { relation: None, securable: Securable::Schema, kind: "schema" }],
+        GrantObjects::Schema => vec![GrantTarget { relation: None, securable: Securable::Schema, kind: "schema" }],
         GrantObjects::Database => vec![],
         GrantObjects::AllTables => {
             let tables = catalog.tables.values().filter(|t| !t.name.starts_with(SYSTEM_SCHEMA));

@@ -8,15 +8,15 @@
 //! - The relations that a view reads are checked as the view's owner.
 //! - DDL is checked per catalog command ([`definitions`]), so no statement can bypass the check.
 //!
-//! For a superuser the check costs three pointer comparisons ([`Authority`]), provided that every view's owner is also
-//! a superuser. For other roles it costs as many again after the first check ([`Checked`]).
+//! For a superuser the check costs three pointer comparisons ([`SuperuserCache`]), provided that every view's owner is also
+//! a superuser. For other roles it costs as many again after the first check ([`PrivilegeCheckCache`]).
 
 mod definitions;
 mod grants;
 mod needs;
 pub(crate) mod show;
 
-pub(crate) use definitions::{may_run, steps};
+pub(crate) use definitions::{check_before_binding, check_steps};
 pub(crate) use grants::bind;
 
 use crate::pg::parse::Statement;
@@ -48,76 +48,76 @@ impl Identity {
 /// The two catalogs of a privilege check. As in PostgreSQL, privileges come from the latest catalog, not the
 /// transaction's snapshot. Otherwise an open transaction would keep a revoked privilege.
 #[derive(Clone)]
-pub(crate) struct Footing {
+pub(crate) struct AuthorizationContext {
     /// The transaction's catalog, used to resolve names.
-    seen: Arc<Catalog>,
+    snapshot: Arc<Catalog>,
     /// The source of roles, owners and privileges: the latest catalog, or the transaction's own if it has changed the
     /// catalog.
-    in_force: Arc<Catalog>,
+    current: Arc<Catalog>,
 }
 
-impl Footing {
+impl AuthorizationContext {
     /// Creates the context from the transaction's catalog and the latest committed one.
-    pub(crate) fn of(seen: Arc<Catalog>, newest: Arc<Catalog>) -> Self {
+    pub(crate) fn new(snapshot: Arc<Catalog>, newest: Arc<Catalog>) -> Self {
         // A transaction that changes the catalog holds its lock, so no newer catalog can be committed.
-        let in_force = if newest.version < seen.version { seen.clone() } else { newest };
-        Footing { seen, in_force }
+        let current = if newest.version < snapshot.version { snapshot.clone() } else { newest };
+        AuthorizationContext { snapshot, current }
     }
 
     /// Returns the catalog that defines the current roles.
-    pub(crate) fn in_force(&self) -> &Arc<Catalog> {
-        &self.in_force
+    pub(crate) fn current(&self) -> &Arc<Catalog> {
+        &self.current
     }
 
     /// Returns the catalog that defines a relation's owner and privileges. If the relation has since been dropped, they
     /// can no longer change, so the transaction's catalog is used.
-    fn about(&self, relation: RelationId) -> &Catalog {
-        if self.in_force.has_relation(relation) { &self.in_force } else { &self.seen }
+    fn catalog_for(&self, relation: RelationId) -> &Catalog {
+        if self.current.has_relation(relation) { &self.current } else { &self.snapshot }
     }
 
-    fn is(&self, other: &Footing) -> bool {
-        Arc::ptr_eq(&self.seen, &other.seen) && Arc::ptr_eq(&self.in_force, &other.in_force)
+    fn is_same(&self, other: &AuthorizationContext) -> bool {
+        Arc::ptr_eq(&self.snapshot, &other.snapshot) && Arc::ptr_eq(&self.current, &other.current)
     }
 }
 
 /// Caches whether privilege checks can be skipped for a role in one context. They can if the role and all view owners
 /// are superusers. Even a superuser cannot read through a view what its owner cannot read.
 #[derive(Default)]
-pub(crate) struct Authority(Option<(Footing, Arc<str>, bool)>);
+pub(crate) struct SuperuserCache(Option<(AuthorizationContext, Arc<str>, bool)>);
 
-impl Authority {
+impl SuperuserCache {
     /// Returns true if the role may run any statement.
-    pub(crate) fn suffices(&mut self, footing: &Footing, role: &Arc<str>) -> bool {
-        if let Some((known, of, suffices)) = &self.0
-            && known.is(footing)
+    pub(crate) fn skips_checks(&mut self, context: &AuthorizationContext, role: &Arc<str>) -> bool {
+        if let Some((cached, of, skips_checks)) = &self.0
+            && cached.is_same(context)
             && Arc::ptr_eq(of, role)
         {
-            return *suffices;
+            return *skips_checks;
         }
-        let is_superuser = |role: &str| footing.in_force.is_superuser(role);
-        let owners = || footing.seen.views.keys().all(|id| is_superuser(footing.about(*id).owner_of(*id)));
-        let suffices = is_superuser(role) && owners();
-        self.0 = Some((footing.clone(), role.clone(), suffices));
-        suffices
+        let is_superuser = |role: &str| context.current.is_superuser(role);
+        let owners = || context.snapshot.views.keys().all(|id| is_superuser(context.catalog_for(*id).owner_of(*id)));
+        let skips_checks = is_superuser(role) && owners();
+        self.0 = Some((context.clone(), role.clone(), skips_checks));
+        skips_checks
     }
 }
 
 /// The context and role for which a bound statement last passed its privilege check.
 #[derive(Default)]
-pub(crate) struct Checked(Mutex<Option<(Footing, Arc<str>)>>);
+pub(crate) struct PrivilegeCheckCache(Mutex<Option<(AuthorizationContext, Arc<str>)>>);
 
-impl Checked {
+impl PrivilegeCheckCache {
     /// Checks a statement, unless it has already passed for this context and role.
     ///
     /// # Errors
     /// `InsufficientPrivilege`.
-    pub(crate) fn check(&self, statement: &Statement, footing: &Footing, role: &Arc<str>) -> Result<()> {
-        let known = |(f, r): &(Footing, Arc<str>)| f.is(footing) && r == role;
-        if self.0.lock().as_ref().is_some_and(known) {
+    pub(crate) fn check(&self, statement: &Statement, context: &AuthorizationContext, role: &Arc<str>) -> Result<()> {
+        let cached = |(f, r): &(AuthorizationContext, Arc<str>)| f.is_same(context) && r == role;
+        if self.0.lock().as_ref().is_some_and(cached) {
             return Ok(());
         }
-        check(statement, footing, role)?;
-        *self.0.lock() = Some((footing.clone(), role.clone()));
+        check(statement, context, role)?;
+        *self.0.lock() = Some((context.clone(), role.clone()));
         Ok(())
     }
 }
@@ -126,26 +126,31 @@ impl Checked {
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
-fn check(statement: &Statement, footing: &Footing, role: &str) -> Result<()> {
-    all(&needs::of(&footing.seen, statement), footing, role, &mut BTreeSet::new())
+fn check(statement: &Statement, context: &AuthorizationContext, role: &str) -> Result<()> {
+    check_requirements(&needs::of(&context.snapshot, statement), context, role, &mut BTreeSet::new())
 }
 
 /// Checks that a role may read everything that a stored query reads.
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
-pub(crate) fn may_read(query: &str, footing: &Footing, role: &str) -> Result<()> {
-    check(&Statement::Sql(Box::new(crate::pg::parse_one(query)?)), footing, role)
+pub(crate) fn may_read(query: &str, context: &AuthorizationContext, role: &str) -> Result<()> {
+    check(&Statement::Sql(Box::new(crate::pg::parse_one(query)?)), context, role)
 }
 
-fn all(needs: &[Need], footing: &Footing, role: &str, views: &mut BTreeSet<RelationId>) -> Result<()> {
-    let catalog = &*footing.seen;
+fn check_requirements(
+    needs: &[Need],
+    context: &AuthorizationContext,
+    role: &str,
+    views: &mut BTreeSet<RelationId>,
+) -> Result<()> {
+    let catalog = &*context.snapshot;
     for need in needs {
         let Some(id) = catalog.secured_relation(&need.relation) else { continue };
-        let has = footing.about(id).privileges_of(role, Securable::Relation(id));
+        let has = context.catalog_for(id).privileges_of(role, Securable::Relation(id));
         let enough = match need.wanted {
-            Wanted::All(wanted) => has.contain(wanted),
-            Wanted::AnyOf(wanted) => !has.both(wanted).is_empty(),
+            Wanted::All(wanted) => has.contains(wanted),
+            Wanted::AnyOf(wanted) => !has.intersection(wanted).is_empty(),
         };
         if !enough {
             return Err(denied(catalog, &need.relation));
@@ -155,7 +160,7 @@ fn all(needs: &[Need], footing: &Footing, role: &str, views: &mut BTreeSet<Relat
             && views.insert(id)
         {
             let query = Statement::Sql(Box::new(crate::pg::parse_one(&view.query)?));
-            all(&needs::of(catalog, &query), footing, footing.about(id).owner_of(id), views)?;
+            check_requirements(&needs::of(catalog, &query), context, context.catalog_for(id).owner_of(id), views)?;
         }
     }
     Ok(())
@@ -186,13 +191,13 @@ fn insufficient(message: impl Into<String>) -> Error {
 /// # Errors
 /// `InsufficientPrivilege`.
 pub(crate) fn may_use_sequence(
-    footing: &Footing,
+    context: &AuthorizationContext,
     role: &str,
     sequence: &atoll_model::Sequence,
     any_of: Privileges,
 ) -> Result<()> {
-    let catalog = footing.about(sequence.id);
-    if catalog.privileges_of(role, Securable::Relation(sequence.id)).both(any_of).is_empty() {
+    let catalog = context.catalog_for(sequence.id);
+    if catalog.privileges_of(role, Securable::Relation(sequence.id)).intersection(any_of).is_empty() {
         return Err(denied(catalog, &sequence.name));
     }
     Ok(())
@@ -202,14 +207,12 @@ pub(crate) fn may_use_sequence(
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
-pub(crate) fn administrator(catalog: &Catalog, role: &str, what: &str) -> Result<()> {
+pub(crate) fn check_administrator(catalog: &Catalog, role: &str, action: &str) -> Result<()> {
     if catalog.is_administrator(role) {
         return Ok(());
     }
-    Err(insufficient(format!("permission denied to {what}")).hint(format!(
-        "Only superusers and members of role {} may perform this operation.",
-        atoll_model::ADMINISTRATORS
-    )))
+    Err(insufficient(format!("permission denied to {action}"))
+        .hint(format!("Only superusers and members of role {} may perform this operation.", atoll_model::ADMIN_ROLE)))
 }
 
 #[cfg(test)]

@@ -100,10 +100,10 @@ impl Finder<'_> {
 
     /// LOCK TABLE: a mode needs a privilege that takes such a lock.
     fn lock(&mut self, lock: &Lock) {
-        let changes = Privileges::UPDATE.and(Privileges::DELETE).and(Privileges::TRUNCATE);
+        let changes = Privileges::UPDATE.union(Privileges::DELETE).union(Privileges::TRUNCATE);
         let wanted = match lock.lock_mode {
-            Some(LockTableMode::AccessShare) => changes.and(Privileges::INSERT).and(Privileges::SELECT),
-            Some(LockTableMode::RowShare | LockTableMode::RowExclusive) => changes.and(Privileges::INSERT),
+            Some(LockTableMode::AccessShare) => changes.union(Privileges::INSERT).union(Privileges::SELECT),
+            Some(LockTableMode::RowShare | LockTableMode::RowExclusive) => changes.union(Privileges::INSERT),
             _ => changes,
         };
         for table in &lock.tables {
@@ -114,7 +114,7 @@ impl Finder<'_> {
     /// The table that a statement changes needs `wanted`, and SELECT where its columns are read.
     fn change(&mut self, name: &ObjectName, wanted: Privileges, reads: bool) {
         self.own.insert(address(name));
-        let wanted = if reads { wanted.and(Privileges::SELECT) } else { wanted };
+        let wanted = if reads { wanted.union(Privileges::SELECT) } else { wanted };
         self.need(name, Wanted::All(wanted));
     }
 
@@ -127,7 +127,7 @@ impl Finder<'_> {
             // Rows that are there are compared with the new one, in these columns.
             reads |= conflict.conflict_target.is_some();
             if let OnConflictAction::DoUpdate(update) = &conflict.action {
-                wanted = wanted.and(Privileges::UPDATE);
+                wanted = wanted.union(Privileges::UPDATE);
                 reads |= update.assignments.iter().any(|a| target.read_in(&a.value))
                     || update.selection.as_ref().is_some_and(|e| target.read_in(e));
             }
@@ -181,7 +181,7 @@ impl Finder<'_> {
         let SetExpr::Select(select) = query.body.as_ref() else { return };
         let mut factors = vec![];
         for from in &select.from {
-            locking::collect(from, &mut factors);
+            locking::collect_from_items(from, &mut factors);
         }
         for clause in &query.locks {
             let of = clause.of.as_ref().and_then(|of| names::relation(of).ok());
@@ -218,7 +218,7 @@ impl Visitor for Finder<'_> {
         for (at, cte) in defined.enumerate() {
             self.definitions.insert(address(cte.query.as_ref()), at);
             // One that returns nothing defines nothing.
-            let returns = match dml::changing(&cte.query) {
+            let returns = match dml::dml_body(&cte.query) {
                 Some(Ast::Insert(Insert { returning, .. })) => returning.is_some(),
                 Some(Ast::Update(Update { returning, .. })) => returning.is_some(),
                 Some(Ast::Delete(Delete { returning, .. })) => returning.is_some(),

@@ -4,16 +4,16 @@
 use atoll_model::{AccessEntry, Catalog, Error, ErrorKind, Privileges, Result, Securable};
 
 /// Returns an object's access control list as in `pg_class.relacl`, or `None` if it has the default privileges.
-pub(crate) fn list(catalog: &Catalog, object: Securable) -> Option<Vec<String>> {
-    catalog.stored_list(object).map(|list| list.iter().map(entry).collect())
+pub(crate) fn format_acl(catalog: &Catalog, object: Securable) -> Option<Vec<String>> {
+    catalog.stored_acl(object).map(|list| list.iter().map(format_entry).collect())
 }
 
 /// Formats an entry as `grantee=privileges/grantor`. An asterisk follows each privilege that has the grant option.
-fn entry(entry: &AccessEntry) -> String {
+fn format_entry(entry: &AccessEntry) -> String {
     let letters: String = entry
         .privileges
-        .each()
-        .flat_map(|(one, letter, _)| std::iter::once(letter).chain(entry.grantable.contain(one).then_some('*')))
+        .iter()
+        .flat_map(|(one, letter, _)| std::iter::once(letter).chain(entry.grantable.contains(one).then_some('*')))
         .collect();
     format!("{}={letters}/{}", entry.grantee.as_deref().map(quoted).unwrap_or_default(), quoted(&entry.grantor))
 }
@@ -39,12 +39,12 @@ pub(crate) fn has_any(
     text: &str,
 ) -> Result<bool> {
     let mut any = false;
-    for (privilege, option) in named(possible, text)? {
+    for (privilege, option) in parse_privileges(possible, text)? {
         let role = role.unwrap_or_default();
         any |= if option {
-            catalog.grantor_for(role, object, privilege).1.contain(privilege)
+            catalog.grantor_for(role, object, privilege).1.contains(privilege)
         } else {
-            catalog.privileges_of(role, object).contain(privilege)
+            catalog.privileges_of(role, object).contains(privilege)
         };
     }
     Ok(any)
@@ -54,7 +54,7 @@ pub(crate) fn has_any(
 ///
 /// # Errors
 /// `InvalidParameterValue`.
-pub(crate) fn named(possible: Privileges, text: &str) -> Result<Vec<(Privileges, bool)>> {
+pub(crate) fn parse_privileges(possible: Privileges, text: &str) -> Result<Vec<(Privileges, bool)>> {
     text.split(',')
         .map(|word| {
             let word = word.trim().to_ascii_uppercase();
@@ -62,7 +62,7 @@ pub(crate) fn named(possible: Privileges, text: &str) -> Result<Vec<(Privileges,
                 Some(name) => (name.trim(), true),
                 None => (word.as_str(), false),
             };
-            let found = Privileges::named(name).filter(|p| possible.contain(*p));
+            let found = Privileges::from_name(name).filter(|p| possible.contains(*p));
             found.map(|p| (p, option)).ok_or_else(|| {
                 let shown = text.split(',').find(|w| w.trim().to_ascii_uppercase() == word).unwrap_or(text).trim();
                 Error::new(ErrorKind::InvalidParameterValue, format!("unrecognized privilege type: \"{shown}\""))

@@ -19,10 +19,10 @@ fn catalog() -> Catalog {
     Catalog::initial().apply(&CatalogCommand::CreateTable(Box::new(table))).expect("the table should be created")
 }
 
-fn needed(sql: &str) -> Vec<String> {
+fn required_privileges(sql: &str) -> Vec<String> {
     let catalog = catalog();
     let statement = parse::parse(sql).expect("the SQL should parse").pop().expect("one statement").statement;
-    let letters = |p: Privileges| p.each().map(|(_, letter, _)| letter).collect::<String>();
+    let letters = |p: Privileges| p.iter().map(|(_, letter, _)| letter).collect::<String>();
     let show = |need: Need| match need.wanted {
         Wanted::All(all) => format!("{} {}", need.relation, letters(all)),
         Wanted::AnyOf(any) => format!("{} any of {}", need.relation, letters(any)),
@@ -31,7 +31,7 @@ fn needed(sql: &str) -> Vec<String> {
 }
 
 #[test]
-fn whatever_is_read_is_found() {
+fn finds_every_relation_that_is_read() {
     for (sql, expected) in [
         ("SELECT 1", vec![]),
         ("SELECT * FROM a JOIN public.b USING (id), LATERAL (SELECT * FROM \"C\") x", vec!["a r", "b r", "C r"]),
@@ -51,12 +51,12 @@ fn whatever_is_read_is_found() {
         ("LOCK TABLE a", vec!["a any of wdD"]),
         ("SELECT * FROM pg_catalog.pg_class, information_schema.tables", vec![]),
     ] {
-        assert_eq!(needed(sql), expected, "{sql}");
+        assert_eq!(required_privileges(sql), expected, "{sql}");
     }
 }
 
 #[test]
-fn a_name_of_with_hides_a_table_where_it_can_be_nothing_else() {
+fn cte_name_shadows_table_only_when_unambiguous() {
     for (sql, expected) in [
         ("WITH a AS (SELECT 1) SELECT * FROM a", vec![]),
         ("WITH a AS (SELECT * FROM a) SELECT * FROM a", vec!["a r"]),
@@ -71,12 +71,12 @@ fn a_name_of_with_hides_a_table_where_it_can_be_nothing_else() {
         ("WITH a AS (DELETE FROM b) SELECT * FROM a", vec!["b d", "a r"]),
         ("WITH a AS (DELETE FROM b RETURNING 1) SELECT * FROM a", vec!["b d"]),
     ] {
-        assert_eq!(needed(sql), expected, "{sql}");
+        assert_eq!(required_privileges(sql), expected, "{sql}");
     }
 }
 
 #[test]
-fn changes_need_to_read_what_they_look_at() {
+fn dml_requires_select_when_it_reads_columns() {
     for (sql, expected) in [
         ("INSERT INTO t SELECT * FROM other", vec!["t a", "other r"]),
         ("INSERT INTO t DEFAULT VALUES RETURNING 1", vec!["t a"]),
@@ -98,12 +98,12 @@ fn changes_need_to_read_what_they_look_at() {
         ("SELECT * FROM t, other FOR UPDATE OF other", vec!["t r", "other r", "other w"]),
         ("SELECT * FROM t FOR SHARE", vec!["t r", "t w"]),
     ] {
-        assert_eq!(needed(sql), expected, "{sql}");
+        assert_eq!(required_privileges(sql), expected, "{sql}");
     }
 }
 
 #[test]
-fn lists_are_written_as_postgresql_writes_them() {
+fn formats_acls_like_postgresql() {
     let entry = |grantee: Option<&str>, privileges, grantable| atoll_model::AccessEntry {
         grantee: grantee.map(Into::into),
         grantor: "ann".into(),
@@ -115,8 +115,8 @@ fn lists_are_written_as_postgresql_writes_them() {
         entry(None, Privileges::USAGE, Privileges::NONE),
         entry(Some("a b"), Privileges::SCHEMA, Privileges::CREATE),
     ]);
-    let list = show::list(&catalog, Securable::Schema);
+    let list = show::format_acl(&catalog, Securable::Schema);
     assert_eq!(list, Some(vec!["=U/ann".to_owned(), "\"a b\"=UC*/ann".to_owned()]));
-    assert!(show::named(Privileges::TABLE, "select, INSERT with grant option").is_ok());
-    assert!(show::named(Privileges::TABLE, "usage").is_err());
+    assert!(show::parse_privileges(Privileges::TABLE, "select, INSERT with grant option").is_ok());
+    assert!(show::parse_privileges(Privileges::TABLE, "usage").is_err());
 }

@@ -16,21 +16,21 @@ const MIN_ROWS_FOR_INDEX: u64 = 64;
 
 /// The access path of a fragment scan.
 #[derive(Clone, Debug)]
-pub(crate) struct Access {
+pub(crate) struct AccessPath {
     /// The index to scan, or `None` for the primary key.
     pub(crate) index: Option<IndexId>,
     /// The key ranges to scan.
     pub(crate) ranges: Vec<KeyRange>,
     /// The number of leading key columns that are constrained by equality.
-    pub(crate) equal: usize,
+    pub(crate) equality_columns: usize,
     /// True if each range contains at most one row.
     pub(crate) unique: bool,
 }
 
-impl Access {
+impl AccessPath {
     /// Returns a full scan in primary key order.
-    pub(crate) fn whole() -> Self {
-        Access { index: None, ranges: vec![KeyRange::ALL], equal: 0, unique: false }
+    pub(crate) fn full_scan() -> Self {
+        AccessPath { index: None, ranges: vec![KeyRange::ALL], equality_columns: 0, unique: false }
     }
 
     /// Chooses the best access path for the given column domains.
@@ -39,19 +39,23 @@ impl Access {
     /// primary key. An index with only a range condition is used only if the range is bounded on both sides, because
     /// each index entry costs a row lookup.
     pub(crate) fn choose(table: &Table, domains: &Domains, rows: u64) -> Self {
-        let mut best = Self::along(&table.key, None, domains).unwrap_or_else(Self::whole);
-        if best.equal == table.key.len() {
-            return Access { unique: true, ..best };
+        let mut best = Self::for_key(&table.key, None, domains).unwrap_or_else(Self::full_scan);
+        if best.equality_columns == table.key.len() {
+            return AccessPath { unique: true, ..best };
         }
         for index in &table.indexes {
-            let Some(access) = Self::along(&index.columns, Some(index.id), domains) else { continue };
-            let complete = index.unique && access.equal == index.columns.len();
-            let two_ends = access.ranges.iter().all(|r| r.lower != Bound::Unbounded && r.upper != Bound::Unbounded);
+            let Some(access) = Self::for_key(&index.columns, Some(index.id), domains) else { continue };
+            let complete = index.unique && access.equality_columns == index.columns.len();
+            let bounded_both_sides =
+                access.ranges.iter().all(|r| r.lower != Bound::Unbounded && r.upper != Bound::Unbounded);
             let better = complete
                 || rows >= MIN_ROWS_FOR_INDEX
-                    && (access.equal > best.equal || (access.equal == best.equal && two_ends && !best.is_bounded()));
+                    && (access.equality_columns > best.equality_columns
+                        || (access.equality_columns == best.equality_columns
+                            && bounded_both_sides
+                            && !best.is_bounded()));
             if better {
-                best = Access { unique: complete, ..access };
+                best = AccessPath { unique: complete, ..access };
             }
             if complete {
                 break;
@@ -67,9 +71,9 @@ impl Access {
 
     /// Returns the access path over the key `columns` that the domains select, or `None` if they do not restrict that
     /// key.
-    pub(crate) fn along(columns: &[ColumnId], index: Option<IndexId>, domains: &Domains) -> Option<Self> {
+    pub(crate) fn for_key(columns: &[ColumnId], index: Option<IndexId>, domains: &Domains) -> Option<Self> {
         let mut prefixes: Vec<Vec<Value>> = vec![vec![]];
-        let mut equal = 0;
+        let mut equality_columns = 0;
         let mut last = None;
         for column in columns {
             match domains.iter().find(|(c, _)| c == column).map(|(_, d)| d) {
@@ -82,7 +86,7 @@ impl Access {
                         .iter()
                         .flat_map(|p| values.iter().map(|v| p.iter().cloned().chain([v.clone()]).collect()))
                         .collect();
-                    equal += 1;
+                    equality_columns += 1;
                 }
                 Some(Domain::Range(lower, upper)) if *lower != Bound::Unbounded || *upper != Bound::Unbounded => {
                     last = Some((lower, upper));
@@ -91,7 +95,7 @@ impl Access {
                 _ => break,
             }
         }
-        if equal == 0 && last.is_none() {
+        if equality_columns == 0 && last.is_none() {
             return None;
         }
         let extend = |prefix: &[Value], bound: &Bound<Value>| {
@@ -109,6 +113,6 @@ impl Access {
                 prefixes.iter().map(|p| KeyRange { lower: extend(p, lower), upper: extend(p, upper) }).collect()
             }
         };
-        Some(Access { index, ranges, equal, unique: false })
+        Some(AccessPath { index, ranges, equality_columns, unique: false })
     }
 }

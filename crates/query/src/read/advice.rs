@@ -11,21 +11,21 @@ use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 
 /// Minimum row count of a table for which an index is suggested.
-const LARGE: u64 = 1000;
+const MIN_TABLE_ROWS: u64 = 1000;
 
 /// An index is suggested only if the table has at least this many rows for each row that the query returns.
-const SHARE: u64 = 16;
+const MIN_ROWS_PER_RESULT: u64 = 16;
 
 /// The columns of a table that a query compares with constants.
 #[derive(Clone, Debug)]
-pub struct Search {
+pub struct FilterColumns {
     table: RelationId,
     columns: Vec<ColumnId>,
 }
 
-impl Search {
+impl FilterColumns {
     /// Collects the filter columns of each table scan in an optimized plan.
-    pub(crate) fn all(plan: &LogicalPlan) -> Vec<Search> {
+    pub(crate) fn collect_from_plan(plan: &LogicalPlan) -> Vec<FilterColumns> {
         let mut all = vec![];
         // The traversal cannot fail, because the closure never does.
         let _ = plan.apply_with_subqueries(|node| {
@@ -42,7 +42,7 @@ impl Search {
                 let mut columns: Vec<ColumnId> = compared.map(|at| table.columns[at].id).collect();
                 columns.sort_unstable();
                 columns.dedup();
-                all.extend((!columns.is_empty()).then_some(Search { table: table.id, columns }));
+                all.extend((!columns.is_empty()).then_some(FilterColumns { table: table.id, columns }));
             }
             Ok(TreeNodeRecursion::Continue)
         });
@@ -51,16 +51,16 @@ impl Search {
 
     /// Returns a CREATE INDEX statement that would help a query returning `rows` rows. Returns `None` if a suitable
     /// index exists or none would help.
-    pub(crate) fn advice(&self, rows: u64, catalog: &Catalog, cluster: &dyn Cluster) -> Option<String> {
+    pub(crate) fn suggest_index(&self, rows: u64, catalog: &Catalog, cluster: &dyn Cluster) -> Option<String> {
         let table = catalog.tables.get(&self.table).filter(|table| !table.name.starts_with(SYSTEM_SCHEMA))?;
-        let mut orders = table.indexes.iter().map(|index| &index.columns).chain([&table.key]);
-        let has_one = orders.any(|order| order.first().is_some_and(|first| self.columns.contains(first)));
+        let mut index_keys = table.indexes.iter().map(|index| &index.columns).chain([&table.key]);
+        let has_index = index_keys.any(|order| order.first().is_some_and(|first| self.columns.contains(first)));
         let all: u64 = table.fragments.iter().map(|fragment| cluster.sites().statistics(table, fragment.id).rows).sum();
         // Skip the list fragmentation column, because fragment pruning already uses it.
-        let tells = |id: &&ColumnId| table.fragmentation != atoll_model::Fragmentation::List(**id);
-        let positions = self.columns.iter().filter(tells).filter_map(|id| table.position(*id));
+        let is_not_list_key = |id: &&ColumnId| table.fragmentation != atoll_model::Fragmentation::List(**id);
+        let positions = self.columns.iter().filter(is_not_list_key).filter_map(|id| table.position(*id));
         let columns: Vec<_> = positions.map(|at| quote_ident(&table.columns[at].name)).collect();
-        let helps = !has_one && !columns.is_empty() && all >= LARGE && rows <= all / SHARE;
+        let helps = !has_index && !columns.is_empty() && all >= MIN_TABLE_ROWS && rows <= all / MIN_ROWS_PER_RESULT;
         helps.then(|| format!("CREATE INDEX ON {} ({})", quote_ident(&table.name), columns.join(", ")))
     }
 }

@@ -125,8 +125,8 @@ impl ScalarUDFImpl for AnyResult {
             .enumerate()
             .map(|(row, found)| match constant.unwrap_or_else(|| Elements::of(lists, row)) {
                 Elements::Empty => Some(false),
-                Elements::Known => found,
-                Elements::Unknown => found.filter(|found| *found),
+                Elements::NoNulls => found,
+                Elements::HasNull => found.filter(|found| *found),
             })
             .collect();
         Ok(if is_scalar {
@@ -142,21 +142,21 @@ impl ScalarUDFImpl for AnyResult {
 enum Elements {
     Empty,
     /// At least one element, and no NULL.
-    Known,
+    NoNulls,
     /// The array or one of its elements is NULL.
-    Unknown,
+    HasNull,
 }
 
 impl Elements {
     fn of(lists: &ListArray, row: usize) -> Self {
         if lists.is_null(row) {
-            Elements::Unknown
+            Elements::HasNull
         } else if lists.value_length(row) == 0 {
             Elements::Empty
         } else if lists.value(row).logical_null_count() > 0 {
-            Elements::Unknown
+            Elements::HasNull
         } else {
-            Elements::Known
+            Elements::NoNulls
         }
     }
 }

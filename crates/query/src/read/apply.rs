@@ -47,7 +47,7 @@ pub(crate) const ARRAY: &str = "atoll_array";
 
 /// How the subquery's rows are converted to a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Kind {
+pub(super) enum ApplyKind {
     /// The single value, or NULL if there is no row.
     Scalar,
     /// An array of all values.
@@ -68,7 +68,7 @@ pub(super) fn field_name(at: usize) -> String {
 
 /// A subquery wrapped as a function of the outer values that it references.
 struct Apply {
-    kind: Kind,
+    kind: ApplyKind,
     plan: Arc<LogicalPlan>,
     /// The placeholder names in argument order. For IN, the left operand precedes these arguments.
     names: Vec<String>,
@@ -123,10 +123,10 @@ impl ScalarUDFImpl for Apply {
 #[async_trait]
 impl AsyncScalarUDFImpl for Apply {
     async fn invoke_async_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let running = args
+        let context = args
             .config_options
             .extensions
-            .get::<RunningQuery>()
+            .get::<SubqueryContextExtension>()
             .and_then(|r| r.0.clone())
             .ok_or_else(|| external(Error::unsupported("subqueries cannot be used here")))?;
         let count = args.number_rows;
@@ -139,18 +139,18 @@ impl AsyncScalarUDFImpl for Apply {
             })
             .collect::<Result<_>>()?;
         let (left, outer) = match self.kind {
-            Kind::In { .. } => (arrays.first(), arrays.get(1..).unwrap_or_default()),
+            ApplyKind::In { .. } => (arrays.first(), arrays.get(1..).unwrap_or_default()),
             _ => (None, arrays.as_slice()),
         };
-        let mut known: HashMap<Vec<ScalarValue>, ArrayRef> = HashMap::new();
+        let mut cache: HashMap<Vec<ScalarValue>, ArrayRef> = HashMap::new();
         let mut results = Vec::with_capacity(count);
         for row in 0..count {
             let binding = outer.iter().map(|a| ScalarValue::try_from_array(a, row)).collect::<Result<Vec<_>>>()?;
-            let values = match known.get(&binding) {
+            let values = match cache.get(&binding) {
                 Some(values) => values.clone(),
                 None => {
-                    let values = self.run(&running, &binding).await?;
-                    known.insert(binding, values.clone());
+                    let values = self.run(&context, &binding).await?;
+                    cache.insert(binding, values.clone());
                     values
                 }
             };
@@ -166,11 +166,11 @@ impl AsyncScalarUDFImpl for Apply {
 
 impl Apply {
     /// Runs the subquery for one binding and returns its result as a single column.
-    async fn run(&self, running: &Running, binding: &[ScalarValue]) -> Result<ArrayRef> {
+    async fn run(&self, context: &SubqueryContext, binding: &[ScalarValue]) -> Result<ArrayRef> {
         let plan = match self.optimized.get() {
             Some(plan) => plan.clone(),
             None => {
-                let plan = Arc::new(running.state.optimize(&self.plan)?);
+                let plan = Arc::new(context.state.optimize(&self.plan)?);
                 self.optimized.get_or_init(|| plan).clone()
             }
         };
@@ -181,31 +181,31 @@ impl Apply {
             .map(|(name, value)| (name.trim_start_matches('$').to_owned(), ScalarAndMetadata::new(value.clone(), None)))
             .collect();
         let plan = plan.as_ref().clone().with_param_values(ParamValues::Map(values))?;
-        let (schema, mut stream) = running
+        let (schema, mut stream) = context
             .engine
-            .execute(&running.state, &plan, running.txn.clone(), running.interrupt.clone())
+            .execute(&context.state, &plan, context.txn.clone(), context.interrupt.clone())
             .await
             .map_err(external)?;
-        let enough = match self.kind {
-            Kind::Scalar => 2,
-            Kind::Exists { .. } => 1,
-            Kind::Array | Kind::In { .. } | Kind::Rows { .. } => usize::MAX,
+        let row_limit = match self.kind {
+            ApplyKind::Scalar => 2,
+            ApplyKind::Exists { .. } => 1,
+            ApplyKind::Array | ApplyKind::In { .. } | ApplyKind::Rows { .. } => usize::MAX,
         };
         let mut columns: Vec<ArrayRef> = vec![];
         let mut rows = 0;
         while let Some(batch) = stream.try_next().await.map_err(external)? {
             rows += batch.num_rows();
             columns.push(match (self.kind, batch.columns().first()) {
-                (Kind::Rows { .. }, _) => self.structs(batch)?,
+                (ApplyKind::Rows { .. }, _) => self.rows_as_structs(batch)?,
                 (_, Some(column)) => column.clone(),
                 // A SELECT without columns, which is only valid in EXISTS.
                 (_, None) => Arc::new(datafusion::arrow::array::NullArray::new(batch.num_rows())),
             });
-            if rows >= enough {
+            if rows >= row_limit {
                 break;
             }
         }
-        if rows > 1 && self.kind == Kind::Scalar {
+        if rows > 1 && self.kind == ApplyKind::Scalar {
             let message = "more than one row returned by a subquery used as an expression";
             return Err(external(Error::new(ErrorKind::Cardinality, message)));
         }
@@ -223,12 +223,12 @@ impl Apply {
     /// Returns the struct type of one row, or `None` if the kind is not `Rows`.
     fn row_type(&self) -> Option<DataType> {
         match (self.kind, self.result.data_type()) {
-            (Kind::Rows { .. }, DataType::List(item)) => Some(item.data_type().clone()),
+            (ApplyKind::Rows { .. }, DataType::List(item)) => Some(item.data_type().clone()),
             _ => None,
         }
     }
 
-    fn structs(&self, batch: RecordBatch) -> Result<ArrayRef> {
+    fn rows_as_structs(&self, batch: RecordBatch) -> Result<ArrayRef> {
         let Some(DataType::Struct(fields)) = self.row_type() else {
             return Err(external(Error::internal("subquery row type is not a struct")));
         };
@@ -240,23 +240,23 @@ impl Apply {
     fn result_of(&self, values: &ArrayRef, left: Option<&ScalarValue>) -> Result<ScalarValue> {
         let ty = self.result.data_type();
         Ok(match self.kind {
-            Kind::Scalar if values.is_empty() => ScalarValue::try_new_null(ty)?,
-            Kind::Scalar => ScalarValue::try_from_array(values, 0)?.cast_to(ty)?,
-            Kind::Array => SingleRowListArrayBuilder::new(values.clone()).build_list_scalar().cast_to(ty)?,
-            Kind::Rows { or_null } => {
+            ApplyKind::Scalar if values.is_empty() => ScalarValue::try_new_null(ty)?,
+            ApplyKind::Scalar => ScalarValue::try_from_array(values, 0)?.cast_to(ty)?,
+            ApplyKind::Array => SingleRowListArrayBuilder::new(values.clone()).build_list_scalar().cast_to(ty)?,
+            ApplyKind::Rows { or_null } => {
                 let none = or_null && values.is_empty();
                 let rows = if none { new_null_array(values.data_type(), 1) } else { values.clone() };
                 let item = Field::new_list_field(rows.data_type().clone(), true);
                 SingleRowListArrayBuilder::new(rows).with_field(&item).build_list_scalar()
             }
-            Kind::Exists { negated } => ScalarValue::Boolean(Some(values.is_empty() == negated)),
-            Kind::In { negated } => ScalarValue::Boolean(member(values, left)?.map(|found| found != negated)),
+            ApplyKind::Exists { negated } => ScalarValue::Boolean(Some(values.is_empty() == negated)),
+            ApplyKind::In { negated } => ScalarValue::Boolean(evaluate_in(values, left)?.map(|found| found != negated)),
         })
     }
 }
 
 /// Evaluates `left IN (values)` with three-valued logic.
-fn member(values: &ArrayRef, left: Option<&ScalarValue>) -> Result<Option<bool>> {
+fn evaluate_in(values: &ArrayRef, left: Option<&ScalarValue>) -> Result<Option<bool>> {
     if values.is_empty() {
         return Ok(Some(false));
     }
@@ -306,32 +306,32 @@ impl ScalarUDFImpl for ArrayOf {
 }
 
 /// The execution context that a query passes to its subqueries.
-pub(crate) struct Running {
+pub(crate) struct SubqueryContext {
     pub(crate) engine: Engine,
     pub(crate) state: SessionState,
     pub(crate) txn: Arc<dyn Transaction>,
     pub(crate) interrupt: Option<Arc<super::Interrupt>>,
 }
 
-/// A DataFusion config extension that passes [`Running`] to the apply function.
+/// A DataFusion config extension that passes [`SubqueryContext`] to the apply function.
 #[derive(Clone, Default)]
-pub(crate) struct RunningQuery(pub(crate) Option<Arc<Running>>);
+pub(crate) struct SubqueryContextExtension(pub(crate) Option<Arc<SubqueryContext>>);
 
-impl fmt::Debug for RunningQuery {
+impl fmt::Debug for SubqueryContextExtension {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("RunningQuery").field(&self.0.is_some()).finish()
     }
 }
 
-crate::carried::carried!(RunningQuery, "atoll_query");
+crate::config_extension::impl_config_extension!(SubqueryContextExtension, "atoll_query");
 
 /// Returns true if the plan contains a call to the apply function.
-pub(crate) fn occurs(plan: &LogicalPlan) -> bool {
+pub(crate) fn plan_contains_apply(plan: &LogicalPlan) -> bool {
     let mut found = false;
     // The traversal cannot fail, because the closure never does.
     let _ = plan.apply_with_subqueries(|node| {
         node.apply_expressions(|e| {
-            found |= is_apply(e);
+            found |= contains_apply(e);
             Ok(TreeNodeRecursion::Continue)
         })
     });
@@ -339,7 +339,7 @@ pub(crate) fn occurs(plan: &LogicalPlan) -> bool {
 }
 
 /// Returns true if the expression contains a call to the apply function.
-pub(super) fn is_apply(expr: &Expr) -> bool {
+pub(super) fn contains_apply(expr: &Expr) -> bool {
     expr.exists(|e| Ok(matches!(e, Expr::ScalarFunction(f) if f.name() == NAME))).unwrap_or(false)
 }
 
@@ -354,10 +354,10 @@ impl AnalyzerRule for ApplySubqueries {
 
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
         plan.transform_up_with_subqueries(|node| {
-            let node = match super::lateral::first(node)?.data {
+            let node = match super::lateral::unwrap_leading_subquery(node)?.data {
                 LogicalPlan::Join(join) => {
-                    let (join, above) = super::conditions::without(join, has_subquery);
-                    let joined = super::lateral::replace(join)?;
+                    let (join, above) = super::conditions::extract_conditions(join, has_subquery);
+                    let joined = super::lateral::rewrite_join(join)?;
                     let Some(above) = above else { return Ok(joined) };
                     LogicalPlan::Filter(Filter::try_new(above, Arc::new(joined.data))?)
                 }
@@ -367,14 +367,14 @@ impl AnalyzerRule for ApplySubqueries {
                 return Ok(Transformed::no(node));
             }
             let schema = expressions::inputs(&node);
-            let place = match &node {
-                LogicalPlan::Filter(_) => Place::Filter,
-                LogicalPlan::Projection(_) => Place::Projection,
-                LogicalPlan::Aggregate(_) => Place::Aggregate,
+            let enclosing_node = match &node {
+                LogicalPlan::Filter(_) => EnclosingNode::Filter,
+                LogicalPlan::Projection(_) => EnclosingNode::Projection,
+                LogicalPlan::Aggregate(_) => EnclosingNode::Aggregate,
                 // Other nodes cannot evaluate async functions.
                 _ => return Ok(Transformed::no(node)),
             };
-            expressions::map(node, |expr| expr.rewrite(&mut Rewriter { schema: &schema, place }))?
+            expressions::map(node, |expr| expr.rewrite(&mut Rewriter { schema: &schema, enclosing_node }))?
                 .map_data(LogicalPlan::recompute_schema)
         })
         .data()
@@ -387,7 +387,7 @@ pub(super) fn has_subquery(expr: &Expr) -> bool {
 
 /// The kind of plan node that contains a subquery.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum EnclosingNode {
     Filter,
     Projection,
     Aggregate,
@@ -395,32 +395,32 @@ enum Place {
 
 pub(super) struct Rewriter<'a> {
     schema: &'a DFSchema,
-    place: Place,
+    enclosing_node: EnclosingNode,
 }
 
 impl TreeNodeRewriter for Rewriter<'_> {
     type Node = Expr;
 
     fn f_down(&mut self, expr: Expr) -> Result<Transformed<Expr>> {
-        let (expr, changed) = self.without_unknown(expr)?;
-        let made = match &expr {
+        let (expr, changed) = self.rewrite_not_in(expr)?;
+        let replacement = match &expr {
             Expr::ScalarFunction(f) if f.name() == ARRAY => match f.args.as_slice() {
-                [Expr::ScalarSubquery(subquery)] => Some(self.function(Kind::Array, subquery, None)?),
+                [Expr::ScalarSubquery(subquery)] => Some(self.build_apply_call(ApplyKind::Array, subquery, None)?),
                 _ => None,
             },
             Expr::ScalarSubquery(subquery) if self.must_apply_scalar(subquery)? => {
-                Some(self.function(Kind::Scalar, subquery, None)?)
+                Some(self.build_apply_call(ApplyKind::Scalar, subquery, None)?)
             }
             Expr::Exists(Exists { subquery, negated }) if self.must_apply_predicate(subquery)? => {
-                Some(self.function(Kind::Exists { negated: *negated }, subquery, None)?)
+                Some(self.build_apply_call(ApplyKind::Exists { negated: *negated }, subquery, None)?)
             }
-            Expr::InSubquery(InSubquery { expr, subquery, negated }) if self.must_apply_predicate(subquery)? => {
-                Some(self.function(Kind::In { negated: *negated }, subquery, Some(expr.as_ref().clone()))?)
-            }
+            Expr::InSubquery(InSubquery { expr, subquery, negated }) if self.must_apply_predicate(subquery)? => Some(
+                self.build_apply_call(ApplyKind::In { negated: *negated }, subquery, Some(expr.as_ref().clone()))?,
+            ),
             _ => None,
         };
-        Ok(match made {
-            Some(made) => Transformed::new(made, true, TreeNodeRecursion::Jump),
+        Ok(match replacement {
+            Some(replacement) => Transformed::new(replacement, true, TreeNodeRecursion::Jump),
             None => Transformed::new_transformed(expr, changed),
         })
     }
@@ -428,15 +428,15 @@ impl TreeNodeRewriter for Rewriter<'_> {
 
 impl<'a> Rewriter<'a> {
     /// Creates a rewriter for subqueries whose outer columns come from `schema`.
-    pub(super) fn within(schema: &'a DFSchema) -> Self {
-        Rewriter { schema, place: Place::Projection }
+    pub(super) fn for_schema(schema: &'a DFSchema) -> Self {
+        Rewriter { schema, enclosing_node: EnclosingNode::Projection }
     }
 
     /// Rewrites `x NOT IN (…)` in a filter to NOT EXISTS, if the subquery is correlated or `x` is a constant.
     ///
     /// DataFusion's join for NOT IN detects NULLs across all values, not separately for each outer row. The rewritten
     /// filter keeps a row if comparing `x` with each value yields neither true nor NULL.
-    fn without_unknown(&self, expr: Expr) -> Result<(Expr, bool)> {
+    fn rewrite_not_in(&self, expr: Expr) -> Result<(Expr, bool)> {
         let (expr, changed) = match expr {
             Expr::Not(inner) => match *inner {
                 Expr::InSubquery(one) => (Expr::InSubquery(InSubquery { negated: !one.negated, ..one }), true),
@@ -449,7 +449,7 @@ impl<'a> Rewriter<'a> {
         };
         let column = subquery.subquery.schema().columns().into_iter().next();
         let Some(value) = column.map(Expr::Column).filter(|_| {
-            self.place == Place::Filter
+            self.enclosing_node == EnclosingNode::Filter
                 && (!subquery.outer_ref_columns.is_empty() || left.column_refs().is_empty())
                 && !has_subquery(left)
                 && !left.is_volatile()
@@ -458,15 +458,18 @@ impl<'a> Rewriter<'a> {
         };
         if left.column_refs().iter().any(|column| has_column(&subquery.subquery, column)) {
             // Inside the subquery, the column's name would resolve to a different column.
-            return Ok((self.function(Kind::In { negated: true }, subquery, Some(left.as_ref().clone()))?, true));
+            return Ok((
+                self.build_apply_call(ApplyKind::In { negated: true }, subquery, Some(left.as_ref().clone()))?,
+                true,
+            ));
         }
         let outer = left.as_ref().clone().transform(|e| {
             let Expr::Column(column) = &e else { return Ok(Transformed::no(e)) };
             let (_, field) = self.schema.qualified_field_from_column(column)?;
             Ok(Transformed::yes(Expr::OuterReferenceColumn(field.clone(), column.clone())))
         })?;
-        let maybe = value.clone().is_null().or(outer.data.clone().is_null()).or(value.eq(outer.data));
-        let plan = LogicalPlanBuilder::from(subquery.subquery.clone()).filter(maybe)?.build()?;
+        let may_match = value.clone().is_null().or(outer.data.clone().is_null()).or(value.eq(outer.data));
+        let plan = LogicalPlanBuilder::from(subquery.subquery.clone()).filter(may_match)?.build()?;
         let subquery = Subquery {
             outer_ref_columns: plan.all_out_ref_exprs(),
             subquery: Arc::new(plan),
@@ -478,11 +481,11 @@ impl<'a> Rewriter<'a> {
     /// Returns true if an EXISTS or IN subquery needs the apply function. DataFusion converts it to a join only in a
     /// filter, and only if its correlation can be pulled up.
     fn must_apply_predicate(&self, subquery: &Subquery) -> Result<bool> {
-        if self.place != Place::Filter {
+        if self.enclosing_node != EnclosingNode::Filter {
             return Ok(true);
         }
         if subquery.outer_ref_columns.is_empty() {
-            return self.is_seen_within(subquery);
+            return self.has_nested_outer_reference(subquery);
         }
         Ok(!self.is_local(subquery)? || !pulls_up(subquery, true)?)
     }
@@ -491,9 +494,12 @@ impl<'a> Rewriter<'a> {
     /// converts a correlated one to a join only if it has an aggregate.
     fn must_apply_scalar(&self, subquery: &Subquery) -> Result<bool> {
         if subquery.outer_ref_columns.is_empty() {
-            return self.is_seen_within(subquery);
+            return self.has_nested_outer_reference(subquery);
         }
-        if self.place == Place::Aggregate || !aggregates(&subquery.subquery) || !self.is_local(subquery)? {
+        if self.enclosing_node == EnclosingNode::Aggregate
+            || !aggregates(&subquery.subquery)
+            || !self.is_local(subquery)?
+        {
             return Ok(true);
         }
         Ok(!pulls_up(subquery, false)?)
@@ -501,7 +507,7 @@ impl<'a> Rewriter<'a> {
 
     /// Returns true if a subquery nested in this one references this node's input. DataFusion does not report such
     /// references.
-    fn is_seen_within(&self, subquery: &Subquery) -> Result<bool> {
+    fn has_nested_outer_reference(&self, subquery: &Subquery) -> Result<bool> {
         let plan = &subquery.subquery;
         Ok(outer_columns(plan)?.iter().any(|column| self.schema.has_column(column) && !inner_scope(plan, column)))
     }
@@ -509,11 +515,11 @@ impl<'a> Rewriter<'a> {
     /// Returns true if all outer references of the subquery resolve to this node's input, and the subquery contains no
     /// apply function.
     pub(super) fn is_local(&self, subquery: &Subquery) -> Result<bool> {
-        Ok(!occurs(&subquery.subquery)
+        Ok(!plan_contains_apply(&subquery.subquery)
             && outer_columns(&subquery.subquery)?.iter().all(|column| self.schema.has_column(column)))
     }
 
-    pub(super) fn function(&self, kind: Kind, subquery: &Subquery, left: Option<Expr>) -> Result<Expr> {
+    pub(super) fn build_apply_call(&self, kind: ApplyKind, subquery: &Subquery, left: Option<Expr>) -> Result<Expr> {
         let mut names: Vec<String> = vec![];
         let mut args: Vec<Expr> = left.into_iter().collect();
         let mut outer: Vec<(Column, String)> = vec![];
@@ -554,9 +560,9 @@ impl<'a> Rewriter<'a> {
         })?;
         let first = subquery.subquery.schema().fields().first().cloned();
         let result = match (kind, first) {
-            (Kind::Scalar, Some(field)) => Arc::new(field.as_ref().clone().with_nullable(true)),
-            (Kind::Array, Some(field)) => array_field(&field),
-            (Kind::Rows { .. }, _) => rows_field(subquery.subquery.schema()),
+            (ApplyKind::Scalar, Some(field)) => Arc::new(field.as_ref().clone().with_nullable(true)),
+            (ApplyKind::Array, Some(field)) => array_field(&field),
+            (ApplyKind::Rows { .. }, _) => rows_field(subquery.subquery.schema()),
             _ => Arc::new(Field::new(NAME, DataType::Boolean, true)),
         };
         let apply = Apply {

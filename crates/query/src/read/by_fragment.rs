@@ -4,7 +4,7 @@
 //! Invariant: only row-by-row operators appear between the aggregate and its table, so each partial result depends only
 //! on its fragment.
 
-use super::sites::{asks, combined, partial_of};
+use super::sites::{final_phase, has_subquery_or_volatile_call, partial_phase};
 use super::{AtollTable, table_of};
 use datafusion::arrow::array::RecordBatch;
 use datafusion::common::Result;
@@ -14,7 +14,7 @@ use datafusion::logical_expr::{Aggregate, LogicalPlan, LogicalPlanBuilder};
 use std::sync::Arc;
 
 /// An aggregate that can be computed separately for each fragment.
-pub(crate) struct ByFragment {
+pub(crate) struct PerFragmentAggregate {
     aggregate: Aggregate,
     /// The partial aggregate over the whole table.
     pub(crate) partial: LogicalPlan,
@@ -23,7 +23,7 @@ pub(crate) struct ByFragment {
 
 fn only_table(plan: &LogicalPlan) -> Option<&AtollTable> {
     match plan {
-        _ if asks(plan) => None,
+        _ if has_subquery_or_volatile_call(plan) => None,
         LogicalPlan::TableScan(scan) if scan.fetch.is_none() => table_of(scan),
         LogicalPlan::Filter(filter) => only_table(&filter.input),
         LogicalPlan::Projection(projection) => only_table(&projection.input),
@@ -32,20 +32,20 @@ fn only_table(plan: &LogicalPlan) -> Option<&AtollTable> {
     }
 }
 
-impl ByFragment {
+impl PerFragmentAggregate {
     /// Finds all such aggregates in an optimized plan.
-    pub(crate) fn all(plan: &LogicalPlan) -> Result<Vec<ByFragment>> {
+    pub(crate) fn find_all(plan: &LogicalPlan) -> Result<Vec<PerFragmentAggregate>> {
         let mut found = vec![];
         plan.apply(|node| {
             if let LogicalPlan::Aggregate(aggregate) = node
-                && let Some(table) = only_table(&aggregate.input).filter(|_| !asks(node))
-                && let Some(partial) = partial_of(aggregate)?
+                && let Some(table) = only_table(&aggregate.input).filter(|_| !has_subquery_or_volatile_call(node))
+                && let Some(partial) = partial_phase(aggregate)?
             {
                 // Rename the columns, because grouping columns from different relations may have the same name.
                 let columns = partial.schema().columns().into_iter().enumerate();
                 let columns = columns.map(|(at, column)| datafusion::logical_expr::col(column).alias(format!("c{at}")));
                 let partial = LogicalPlanBuilder::from(partial).project(columns)?.build()?;
-                found.push(ByFragment { aggregate: aggregate.clone(), partial, table: table.clone() });
+                found.push(PerFragmentAggregate { aggregate: aggregate.clone(), partial, table: table.clone() });
             }
             Ok(TreeNodeRecursion::Continue)
         })?;
@@ -53,7 +53,7 @@ impl ByFragment {
     }
 
     /// Returns the partial aggregate over one fragment.
-    pub(crate) fn of_fragment(&self, at: usize) -> Result<LogicalPlan> {
+    pub(crate) fn partial_for_fragment(&self, at: usize) -> Result<LogicalPlan> {
         let mut table = self.table.clone();
         table.fragments = Some(vec![at]);
         let source = provider_as_source(Arc::new(table));
@@ -70,7 +70,7 @@ impl ByFragment {
     pub(crate) fn replace(&self, plan: LogicalPlan, partials: Vec<RecordBatch>) -> Result<LogicalPlan> {
         let schema = partials.first().map_or_else(|| self.partial.schema().inner().clone(), RecordBatch::schema);
         let rows = provider_as_source(Arc::new(MemTable::try_new(schema, vec![partials])?));
-        let whole = combined(&self.aggregate, LogicalPlanBuilder::scan("partials", rows, None)?.build()?)?;
+        let whole = final_phase(&self.aggregate, LogicalPlanBuilder::scan("partials", rows, None)?.build()?)?;
         plan.transform_down(|node| match (&node, &whole) {
             (LogicalPlan::Aggregate(aggregate), Some(whole)) if *aggregate == self.aggregate => {
                 Ok(Transformed::new(whole.clone(), true, TreeNodeRecursion::Jump))

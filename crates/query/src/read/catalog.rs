@@ -33,9 +33,9 @@ pub(crate) struct AtollSchemaProvider {
     /// A session state without a catalog, which supplies the functions and rules for planning views.
     template: Arc<SessionState>,
     /// The other schemas, which views may read.
-    others: Arc<[(String, Arc<dyn SchemaProvider>)]>,
+    other_schemas: Arc<[(String, Arc<dyn SchemaProvider>)]>,
     /// A relation name that resolves to the given rows instead of the catalog entry.
-    rows: Option<(String, Arc<dyn TableProvider>)>,
+    row_override: Option<(String, Arc<dyn TableProvider>)>,
     depth: usize,
 }
 
@@ -51,14 +51,14 @@ impl AtollSchemaProvider {
         catalog: Arc<Catalog>,
         show_hidden: bool,
         template: Arc<SessionState>,
-        others: Arc<[(String, Arc<dyn SchemaProvider>)]>,
+        other_schemas: Arc<[(String, Arc<dyn SchemaProvider>)]>,
     ) -> Self {
-        AtollSchemaProvider { catalog, show_hidden, template, others, rows: None, depth: 0 }
+        AtollSchemaProvider { catalog, show_hidden, template, other_schemas, row_override: None, depth: 0 }
     }
 
     /// Returns `pg_catalog`. As in PostgreSQL, it is searched before `public` for unqualified names.
     fn system(&self) -> Option<&Arc<dyn SchemaProvider>> {
-        self.others.iter().find(|(name, _)| name == "pg_catalog").map(|(_, schema)| schema)
+        self.other_schemas.iter().find(|(name, _)| name == "pg_catalog").map(|(_, schema)| schema)
     }
 
     async fn plan_view(&self, view: &View) -> Result<LogicalPlan> {
@@ -69,17 +69,17 @@ impl AtollSchemaProvider {
             catalog: self.catalog.clone(),
             show_hidden: false,
             template: self.template.clone(),
-            others: self.others.clone(),
-            rows: None,
+            other_schemas: self.other_schemas.clone(),
+            row_override: None,
             depth: self.depth + 1,
         };
-        let state = with_public(&self.template, Arc::new(inner), &self.others)?;
+        let state = with_public(&self.template, Arc::new(inner), &self.other_schemas)?;
         let ast = crate::pg::parse_one(&view.query).map_err(external)?;
         let ast = Box::pin(super::rewritten(&state, ast)).await.map_err(external)?;
         let plan = state.statement_to_plan(PlannedStatement::Statement(Box::new(ast))).await?;
         super::complexity::check(&plan)?;
         super::dependencies::check(&plan)?;
-        let plan = crate::pg::zones::stored(plan)?;
+        let plan = crate::pg::zones::resolve_stored_literals(plan)?;
         if view.columns.is_empty() {
             return Ok(plan);
         }
@@ -116,18 +116,18 @@ pub(crate) fn with_rows(
         catalog: public.catalog.clone(),
         show_hidden: public.show_hidden,
         template: public.template.clone(),
-        others: public.others.clone(),
-        rows: Some((name.to_owned(), rows.clone())),
+        other_schemas: public.other_schemas.clone(),
+        row_override: Some((name.to_owned(), rows.clone())),
         depth: public.depth,
     };
-    with_public(state, Arc::new(with_rows), &public.others).map_err(map_error)
+    with_public(state, Arc::new(with_rows), &public.other_schemas).map_err(map_error)
 }
 
 /// Returns the catalog that a session state plans against.
 ///
 /// # Errors
 /// `Internal` if the state was not created by [`with_public`].
-pub(crate) fn of_state(state: &SessionState) -> atoll_model::Result<Arc<Catalog>> {
+pub(crate) fn catalog_from_state(state: &SessionState) -> atoll_model::Result<Arc<Catalog>> {
     let public = state.catalog_list().catalog(DATABASE).and_then(|database| database.schema(PUBLIC));
     public
         .as_ref()
@@ -140,11 +140,11 @@ pub(crate) fn of_state(state: &SessionState) -> atoll_model::Result<Arc<Catalog>
 pub(crate) fn with_public(
     template: &SessionState,
     public: Arc<dyn SchemaProvider>,
-    others: &[(String, Arc<dyn SchemaProvider>)],
+    other_schemas: &[(String, Arc<dyn SchemaProvider>)],
 ) -> Result<SessionState> {
     let database = MemoryCatalogProvider::new();
     database.register_schema(PUBLIC, public)?;
-    for (name, schema) in others {
+    for (name, schema) in other_schemas {
         database.register_schema(name, schema.clone())?;
     }
     let list = MemoryCatalogProviderList::new();
@@ -171,7 +171,7 @@ impl SchemaProvider for AtollSchemaProvider {
         {
             return Ok(Some(table));
         }
-        if let Some((_, rows)) = self.rows.as_ref().filter(|(own, _)| own == name) {
+        if let Some((_, rows)) = self.row_override.as_ref().filter(|(own, _)| own == name) {
             return Ok(Some(rows.clone()));
         }
         if self.catalog.materialized(name).is_some_and(|view| view.as_of.is_none()) {
@@ -180,7 +180,7 @@ impl SchemaProvider for AtollSchemaProvider {
             return Err(external(error.hint("Use the REFRESH MATERIALIZED VIEW command.")));
         }
         if let Some(table) = self.catalog.table(name) {
-            if self.catalog.at_broker(table.id).is_some() {
+            if self.catalog.broker_topic(table.id).is_some() {
                 return Ok(Some(Arc::new(BrokerTable::new(self.catalog.clone(), table.clone()))));
             }
             return Ok(Some(Arc::new(AtollTable::new(table.clone(), None, self.show_hidden))));

@@ -7,7 +7,7 @@
 //! Invariant: a filter above an inner join is equivalent to a join condition. The condition of an outer join cannot be
 //! moved, and is rejected at execution time.
 
-use super::apply::is_apply;
+use super::apply::contains_apply;
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
@@ -31,7 +31,7 @@ impl OptimizerRule for SubqueriesAboveJoins {
 
     fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let LogicalPlan::Join(join) = plan else { return Ok(Transformed::no(plan)) };
-        let (join, above) = without(join, is_apply);
+        let (join, above) = extract_conditions(join, contains_apply);
         let join = LogicalPlan::Join(join);
         Ok(match above {
             Some(above) => Transformed::yes(LogicalPlan::Filter(Filter::try_new(above, Arc::new(join))?)),
@@ -41,7 +41,7 @@ impl OptimizerRule for SubqueriesAboveJoins {
 }
 
 /// Removes the conditions that match `belongs_above` from an inner join. Returns the join and the removed conditions.
-pub(super) fn without(mut join: Join, belongs_above: impl Fn(&Expr) -> bool) -> (Join, Option<Expr>) {
+pub(super) fn extract_conditions(mut join: Join, belongs_above: impl Fn(&Expr) -> bool) -> (Join, Option<Expr>) {
     if join.join_type != JoinType::Inner || !join.filter.as_ref().is_some_and(&belongs_above) {
         return (join, None);
     }

@@ -2,11 +2,11 @@
 //!
 //! Invariant: every executed plan was localized for the transaction that it runs in.
 
-use super::apply::{self, Running, RunningQuery};
+use super::apply::{self, SubqueryContext, SubqueryContextExtension};
 use super::catalog::{self, AtollSchemaProvider};
 use super::error::map_error;
 use super::interrupt::{self, Interrupt};
-use super::localize::{self, Localized};
+use super::localize::{self, LocalizedPlan};
 use super::workspace::Workspace;
 use crate::pg::zones::SessionZone;
 use crate::pg::{self, SessionAccess, SessionHooks};
@@ -24,8 +24,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 /// Adds a config extension to `state`, so that functions can read it during both planning and execution.
-fn carry<T: ConfigExtension>(state: &mut SessionState, carried: T) {
-    state.config_mut().options_mut().extensions.insert(carried);
+fn insert_extension<T: ConfigExtension>(state: &mut SessionState, extension: T) {
+    state.config_mut().options_mut().extensions.insert(extension);
     let options = state.config_options().clone();
     state.execution_props_mut().mark_start_execution(options);
 }
@@ -51,11 +51,11 @@ impl Engine {
         &self,
         catalog: &Arc<Catalog>,
         show_hidden: bool,
-        who: &Identity,
+        identity: &Identity,
     ) -> Result<SessionState> {
         let mut template = self.workspace.template.as_ref().clone();
-        pg::register(&mut template, catalog, who).map_err(map_error)?;
-        carry(&mut template, SessionZone(who.zone.clone()));
+        pg::register(&mut template, catalog, identity).map_err(map_error)?;
+        insert_extension(&mut template, SessionZone(identity.zone.clone()));
         let template = Arc::new(template);
         let others: Arc<[(String, Arc<dyn SchemaProvider>)]> =
             pg::schemas(catalog, &self.cluster).into_iter().map(|(name, schema)| (name.to_owned(), schema)).collect();
@@ -64,9 +64,9 @@ impl Engine {
     }
 
     /// Returns a copy of `state` whose functions can access the session.
-    pub(crate) fn running(&self, state: &SessionState, access: Arc<dyn SessionAccess>) -> SessionState {
+    pub(crate) fn with_session_access(&self, state: &SessionState, access: Arc<dyn SessionAccess>) -> SessionState {
         let mut state = state.clone();
-        carry(&mut state, SessionHooks(Some(access)));
+        insert_extension(&mut state, SessionHooks(Some(access)));
         state
     }
 
@@ -87,13 +87,17 @@ impl Engine {
         txn: &Arc<dyn Transaction>,
         interrupt: &Option<Arc<Interrupt>>,
     ) -> Cow<'s, SessionState> {
-        if !apply::occurs(plan) {
+        if !apply::plan_contains_apply(plan) {
             return Cow::Borrowed(state);
         }
-        let running =
-            Running { engine: self.clone(), state: state.clone(), txn: txn.clone(), interrupt: interrupt.clone() };
+        let running = SubqueryContext {
+            engine: self.clone(),
+            state: state.clone(),
+            txn: txn.clone(),
+            interrupt: interrupt.clone(),
+        };
         let mut state = state.clone();
-        state.config_mut().options_mut().extensions.insert(RunningQuery(Some(Arc::new(running))));
+        state.config_mut().options_mut().extensions.insert(SubqueryContextExtension(Some(Arc::new(running))));
         Cow::Owned(state)
     }
 
@@ -101,7 +105,7 @@ impl Engine {
     ///
     /// # Errors
     /// Fails if the plan cannot be rebuilt.
-    pub(super) fn localize(&self, plan: LogicalPlan, txn: &Arc<dyn Transaction>) -> Result<Localized> {
+    pub(super) fn localize(&self, plan: LogicalPlan, txn: &Arc<dyn Transaction>) -> Result<LocalizedPlan> {
         localize::localize(plan, &self.cluster, txn).map_err(map_error)
     }
 
@@ -109,13 +113,17 @@ impl Engine {
     ///
     /// # Errors
     /// `NotSupported` if DataFusion cannot execute the plan.
-    pub(super) async fn physical(&self, state: &SessionState, localized: &Localized) -> Result<Arc<dyn ExecutionPlan>> {
-        match (self.workspace.physical(state, &localized.plan).await, &localized.whole) {
+    pub(super) async fn create_physical_plan(
+        &self,
+        state: &SessionState,
+        localized: &LocalizedPlan,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        match (self.workspace.create_physical_plan(state, &localized.plan).await, &localized.fallback) {
             // Fall back to the plan without pushdown. DataFusion mishandles some orderings over a union: it drops one
             // of two sort keys that are equal in every branch, and then rejects its own plan as unsorted.
             (Err(error), Some(whole)) => {
                 tracing::debug!(%error, "could not plan query with pushdown to sites, planning without it");
-                self.workspace.physical(state, whole).await
+                self.workspace.create_physical_plan(state, whole).await
             }
             (planned, _) => planned,
         }
@@ -139,8 +147,8 @@ impl Engine {
     ) -> Result<(SchemaRef, BatchStream)> {
         let state = self.with_subqueries(state, plan, &txn, &interrupt);
         let localized = self.localize(plan.clone(), &txn)?;
-        crate::metrics::statement_over(localized.reductions.iter().map(|r| r.kept.len()).sum());
-        let mut physical = self.physical(&state, &localized).await?;
+        crate::metrics::record_statement(localized.reductions.iter().map(|r| r.kept.len()).sum());
+        let mut physical = self.create_physical_plan(&state, &localized).await?;
         if let Some(interrupt) = &interrupt {
             physical = interrupt::interruptible(physical, interrupt).map_err(map_error)?;
         }

@@ -32,9 +32,9 @@ impl AnalyzerRule for EqualByKey {
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
         plan.transform_up_with_subqueries(|node| {
             let schema = origins::inputs(&node)?;
-            let node = expressions::map(node, |e| e.transform_up(|e| within(e, &schema)))?;
+            let node = expressions::map(node, |e| e.transform_up(|e| rewrite_expr(e, &schema)))?;
             node.transform_data(|node| match node {
-                LogicalPlan::Aggregate(aggregate) => groups(aggregate),
+                LogicalPlan::Aggregate(aggregate) => rewrite_aggregate(aggregate),
                 LogicalPlan::Distinct(Distinct::All(input))
                     if input
                         .schema()
@@ -44,10 +44,10 @@ impl AnalyzerRule for EqualByKey {
                         .any(|(at, f)| has_key(origins::of_output(&input, at).or(SqlType::of_field(f)))) =>
                 {
                     let columns = input.schema().columns().into_iter().map(Expr::Column).collect();
-                    groups(Aggregate::try_new(input, columns, vec![])?)
+                    rewrite_aggregate(Aggregate::try_new(input, columns, vec![])?)
                 }
-                LogicalPlan::Distinct(Distinct::On(on)) => distinct_on(on),
-                LogicalPlan::Join(join) => by_columns(join),
+                LogicalPlan::Distinct(Distinct::On(on)) => rewrite_distinct_on(on),
+                LogicalPlan::Join(join) => rewrite_join(join),
                 other => Ok(Transformed::no(other)),
             })?
             .map_data(LogicalPlan::recompute_schema)
@@ -61,30 +61,30 @@ fn has_key(ty: Option<SqlType>) -> bool {
     matches!(ty, Some(SqlType::Interval | SqlType::Jsonb))
 }
 
-fn keyed(e: &Expr, schema: &DFSchema) -> Option<Expr> {
+fn key_expr(e: &Expr, schema: &DFSchema) -> Option<Expr> {
     sql_type(e, schema).filter(|ty| has_key(Some(ty.clone()))).map(|ty| compared(e.clone(), &ty))
 }
 
 /// Rewrites IN and ANY with a subquery, and `count(DISTINCT …)`, to compare keys. Rejects `< ANY (array)` and similar:
 /// they are planned with the array's minimum or maximum, which would be chosen by representation instead of by value.
-fn within(e: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+fn rewrite_expr(e: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     match e {
-        Expr::InSubquery(InSubquery { expr, subquery, negated }) => Ok(match keyed(&expr, schema) {
+        Expr::InSubquery(InSubquery { expr, subquery, negated }) => Ok(match key_expr(&expr, schema) {
             Some(key) => {
-                let subquery = keys_of(subquery, sql_type(&expr, schema))?;
+                let subquery = rewrite_subquery(subquery, sql_type(&expr, schema))?;
                 Transformed::yes(Expr::InSubquery(InSubquery { expr: Box::new(key), subquery, negated }))
             }
             None => Transformed::no(Expr::InSubquery(InSubquery { expr, subquery, negated })),
         }),
-        Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) => Ok(match keyed(&expr, schema) {
+        Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) => Ok(match key_expr(&expr, schema) {
             Some(key) => {
-                let subquery = keys_of(subquery, sql_type(&expr, schema))?;
+                let subquery = rewrite_subquery(subquery, sql_type(&expr, schema))?;
                 Transformed::yes(Expr::SetComparison(SetComparison { expr: Box::new(key), subquery, op, quantifier }))
             }
             None => Transformed::no(Expr::SetComparison(SetComparison { expr, subquery, op, quantifier })),
         }),
         Expr::AggregateFunction(mut call) if call.params.distinct && call.func.name() == "count" => {
-            let keys: Vec<Option<Expr>> = call.params.args.iter().map(|e| keyed(e, schema)).collect();
+            let keys: Vec<Option<Expr>> = call.params.args.iter().map(|e| key_expr(e, schema)).collect();
             if keys.iter().all(Option::is_none) {
                 return Ok(Transformed::no(Expr::AggregateFunction(call)));
             }
@@ -105,7 +105,7 @@ fn within(e: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
 }
 
 /// Rewrites a single-column subquery to return the keys of its values, for comparison with a value of type `ty`.
-fn keys_of(subquery: Subquery, ty: Option<SqlType>) -> Result<Subquery> {
+fn rewrite_subquery(subquery: Subquery, ty: Option<SqlType>) -> Result<Subquery> {
     let plan = subquery.subquery.clone();
     let columns = plan.schema().columns().into_iter().map(Expr::Column);
     let keys = columns.map(|e| ty.iter().fold(e, compared)).collect();
@@ -114,15 +114,15 @@ fn keys_of(subquery: Subquery, ty: Option<SqlType>) -> Result<Subquery> {
 }
 
 /// Rewrites an aggregate to group by keys. Each group returns its first original value.
-fn groups(aggregate: Aggregate) -> Result<Transformed<LogicalPlan>> {
+fn rewrite_aggregate(aggregate: Aggregate) -> Result<Transformed<LogicalPlan>> {
     let input = origins::inputs(&LogicalPlan::Aggregate(aggregate.clone()))?;
     if let [Expr::GroupingSet(sets)] = aggregate.group_expr.as_slice() {
-        if sets.distinct_expr().into_iter().any(|e| keyed(e, &input).is_some()) {
+        if sets.distinct_expr().into_iter().any(|e| key_expr(e, &input).is_some()) {
             return Err(external(Error::unsupported("GROUPING SETS over jsonb or interval values are not supported")));
         }
         return Ok(Transformed::no(LogicalPlan::Aggregate(aggregate)));
     }
-    let keys: Vec<Option<Expr>> = aggregate.group_expr.iter().map(|e| keyed(e, &input)).collect();
+    let keys: Vec<Option<Expr>> = aggregate.group_expr.iter().map(|e| key_expr(e, &input)).collect();
     if keys.iter().all(Option::is_none) {
         return Ok(Transformed::no(LogicalPlan::Aggregate(aggregate)));
     }
@@ -157,23 +157,23 @@ fn groups(aggregate: Aggregate) -> Result<Transformed<LogicalPlan>> {
     Ok(Transformed::yes(LogicalPlan::Projection(Projection::try_new(outputs, Arc::new(grouped))?)))
 }
 
-fn distinct_on(on: DistinctOn) -> Result<Transformed<LogicalPlan>> {
+fn rewrite_distinct_on(on: DistinctOn) -> Result<Transformed<LogicalPlan>> {
     let schema = on.input.schema().clone();
-    let keys: Vec<Option<Expr>> = on.on_expr.iter().map(|e| keyed(e, &schema)).collect();
+    let keys: Vec<Option<Expr>> = on.on_expr.iter().map(|e| key_expr(e, &schema)).collect();
     if keys.iter().all(Option::is_none) {
         return Ok(Transformed::no(LogicalPlan::Distinct(Distinct::On(on))));
     }
     let on_expr = on.on_expr.into_iter().zip(keys).map(|(e, key)| key.unwrap_or(e)).collect();
     // ORDER BY must begin with the DISTINCT ON expressions.
-    let by_key = |sort: Sort| Sort { expr: keyed(&sort.expr, &schema).unwrap_or(sort.expr), ..sort };
+    let by_key = |sort: Sort| Sort { expr: key_expr(&sort.expr, &schema).unwrap_or(sort.expr), ..sort };
     let sort_expr = on.sort_expr.map(|all| all.into_iter().map(by_key).collect());
     Ok(Transformed::yes(LogicalPlan::Distinct(Distinct::On(DistinctOn { on_expr, sort_expr, ..on }))))
 }
 
-fn by_columns(mut join: Join) -> Result<Transformed<LogicalPlan>> {
+fn rewrite_join(mut join: Join) -> Result<Transformed<LogicalPlan>> {
     let mut changed = false;
     for (left, right) in &mut join.on {
-        if let (Some(l), Some(r)) = (keyed(left, join.left.schema()), keyed(right, join.right.schema())) {
+        if let (Some(l), Some(r)) = (key_expr(left, join.left.schema()), key_expr(right, join.right.schema())) {
             (*left, *right, changed) = (l, r, true);
         }
     }

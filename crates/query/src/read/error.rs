@@ -25,12 +25,12 @@ pub(crate) fn map_error(error: DataFusionError) -> Error {
             None => Error::internal("DataFusion returned an empty error collection"),
         },
         DataFusionError::External(inner) => match inner.downcast::<Error>() {
-            Ok(ours) => *ours,
+            Ok(atoll_error) => *atoll_error,
             Err(inner) => match inner.downcast::<DataFusionError>() {
                 Ok(nested) => map_error(*nested),
                 Err(inner) => match inner.downcast::<ArrowError>() {
                     Ok(arrow) => map_arrow(*arrow),
-                    Err(other) => from_words(&other.to_string()),
+                    Err(other) => classify_message(&other.to_string()),
                 },
             },
         },
@@ -49,17 +49,17 @@ pub(crate) fn map_error(error: DataFusionError) -> Error {
         {
             Error::unsupported("LIMIT and OFFSET with a subquery are not supported")
         }
-        DataFusionError::NotImplemented(m) => from_words_or(&m, ErrorKind::NotSupported),
+        DataFusionError::NotImplemented(m) => classify_message_or(&m, ErrorKind::NotSupported),
         DataFusionError::IoError(e) => Error::new(ErrorKind::Io, e.to_string()),
         DataFusionError::Plan(m) if m.contains("field metadata differs") => Error::new(
             ErrorKind::DatatypeMismatch,
             "recursive query column has different types in non-recursive term and overall",
         )
         .hint("Cast the output of the non-recursive term to the correct type."),
-        DataFusionError::Plan(m) => from_words_or(&m, ErrorKind::Syntax),
+        DataFusionError::Plan(m) => classify_message_or(&m, ErrorKind::Syntax),
         DataFusionError::Configuration(m) => Error::new(ErrorKind::InvalidParameterValue, m),
-        DataFusionError::Execution(m) => from_words(&m),
-        other => from_words(&other.strip_backtrace()),
+        DataFusionError::Execution(m) => classify_message(&m),
+        other => classify_message(&other.strip_backtrace()),
     }
 }
 
@@ -67,14 +67,14 @@ pub(crate) fn map_error(error: DataFusionError) -> Error {
 fn map_shared(error: &DataFusionError) -> Error {
     match error.find_root() {
         DataFusionError::External(inner) => match inner.downcast_ref::<Error>() {
-            Some(ours) => ours.clone(),
-            None => from_words(&inner.to_string()),
+            Some(atoll_error) => atoll_error.clone(),
+            None => classify_message(&inner.to_string()),
         },
         DataFusionError::SchemaError(inner, _) => map_schema(inner),
         DataFusionError::ResourcesExhausted(m) => Error::new(ErrorKind::OutOfMemory, first_line(m).to_owned()),
-        DataFusionError::NotImplemented(m) => from_words_or(m, ErrorKind::NotSupported),
+        DataFusionError::NotImplemented(m) => classify_message_or(m, ErrorKind::NotSupported),
         DataFusionError::ArrowError(inner, _) => from_arrow(inner),
-        other => from_words(&other.strip_backtrace()),
+        other => classify_message(&other.strip_backtrace()),
     }
 }
 
@@ -89,8 +89,8 @@ fn map_schema(error: &SchemaError) -> Error {
         }
         SchemaError::FieldNotFound { field, valid_fields } => {
             // Aliases that the planner generates for subqueries.
-            let made = |name: &str| name == "the values" || name.starts_with("__correlated_sq");
-            if field.relation.as_ref().is_some_and(|r| made(r.table())) || field.name.contains("outer_ref(") {
+            let is_generated = |name: &str| name == "the values" || name.starts_with("__correlated_sq");
+            if field.relation.as_ref().is_some_and(|r| is_generated(r.table())) || field.name.contains("outer_ref(") {
                 return Error::unsupported("this form of correlated subquery with IN, ANY or ALL is not supported")
                     .hint("Use EXISTS or a join instead.");
             }
@@ -117,7 +117,7 @@ fn map_schema(error: &SchemaError) -> Error {
             let wanted = field.name.to_lowercase();
             let near = valid_fields
                 .iter()
-                .map(|v| (distance(&wanted, &v.name.to_lowercase()), v))
+                .map(|v| (edit_distance(&wanted, &v.name.to_lowercase()), v))
                 .filter(|(d, v)| *d <= v.name.len().max(wanted.len()) / 2)
                 .min_by_key(|(d, _)| *d);
             let error = Error::new(ErrorKind::UndefinedColumn, shown);
@@ -133,7 +133,7 @@ fn map_schema(error: &SchemaError) -> Error {
 }
 
 /// Returns the edit distance between two strings. Used to suggest column names.
-fn distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, ca) in a.chars().enumerate() {
@@ -149,10 +149,10 @@ fn distance(a: &str, b: &str) -> usize {
 fn map_arrow(error: ArrowError) -> Error {
     match error {
         ArrowError::ExternalError(inner) => match inner.downcast::<Error>() {
-            Ok(ours) => *ours,
+            Ok(atoll_error) => *atoll_error,
             Err(inner) => match inner.downcast::<DataFusionError>() {
                 Ok(nested) => map_error(*nested),
-                Err(other) => from_words(&other.to_string()),
+                Err(other) => classify_message(&other.to_string()),
             },
         },
         other => from_arrow(&other),
@@ -169,8 +169,8 @@ fn from_arrow(error: &ArrowError) -> Error {
         ArrowError::CastError(m)
         | ArrowError::ParseError(m)
         | ArrowError::InvalidArgumentError(m)
-        | ArrowError::ComputeError(m) => from_words(m),
-        other => from_words(&other.to_string()),
+        | ArrowError::ComputeError(m) => classify_message(m),
+        other => classify_message(&other.to_string()),
     }
 }
 
@@ -184,7 +184,7 @@ fn out_of_range(message: &str) -> String {
 }
 
 /// Converts Arrow's error for a string that is not a valid number or is out of range.
-fn unreadable_number(message: &str) -> Option<Error> {
+fn map_number_cast_error(message: &str) -> Option<Error> {
     let (value, arrow) = message.strip_prefix("Cannot cast string '")?.rsplit_once("' to value of ")?;
     let (sql, integer) = match arrow.strip_suffix(" type")? {
         "Int16" => ("smallint", true),
@@ -203,12 +203,12 @@ fn unreadable_number(message: &str) -> Option<Error> {
 }
 
 /// Converts Arrow's error for a string that is not a valid date or boolean.
-fn unreadable_other(message: &str) -> Option<Error> {
-    if let Some(value) = between(message, "Cannot cast value '", "' to value of Boolean type") {
+fn map_date_or_bool_cast_error(message: &str) -> Option<Error> {
+    if let Some(value) = text_between(message, "Cannot cast value '", "' to value of Boolean type") {
         let text = format!("invalid input syntax for type boolean: \"{value}\"");
         return Some(Error::new(ErrorKind::InvalidText, text));
     }
-    let value = between(message, "Cannot cast string '", "' to value of Date32 type")?;
+    let value = text_between(message, "Cannot cast string '", "' to value of Date32 type")?;
     let fields: Vec<&str> = value.trim().split('-').collect();
     let numbers = fields.len() == 3 && fields.iter().all(|f| !f.is_empty() && f.bytes().all(|b| b.is_ascii_digit()));
     Some(if numbers {
@@ -218,12 +218,12 @@ fn unreadable_other(message: &str) -> Option<Error> {
     })
 }
 
-fn from_words(message: &str) -> Error {
-    from_words_or(message, ErrorKind::Internal)
+fn classify_message(message: &str) -> Error {
+    classify_message_or(message, ErrorKind::Internal)
 }
 
 /// Classifies an error by its message text. Uses `otherwise` if no pattern matches.
-fn from_words_or(message: &str, otherwise: ErrorKind) -> Error {
+fn classify_message_or(message: &str, otherwise: ErrorKind) -> Error {
     let unmarked = crate::pg::rewrite::names::without_marks(message);
     let text = first_line(&unmarked);
     let text = [
@@ -238,7 +238,7 @@ fn from_words_or(message: &str, otherwise: ErrorKind) -> Error {
     .fold(text, |t, prefix| t.strip_prefix(prefix).unwrap_or(t));
     let lower = text.to_lowercase();
     let has = |words: &[&str]| words.iter().any(|w| lower.contains(w));
-    if let Some(error) = misplaced(text, &lower) {
+    if let Some(error) = map_usage_error(text, &lower) {
         return error;
     }
     if has(&["does not support logical expression outerreferencecolumn"]) {
@@ -268,7 +268,7 @@ fn from_words_or(message: &str, otherwise: ErrorKind) -> Error {
     {
         return Error::new(ErrorKind::Cardinality, "more than one row returned by a subquery used as an expression");
     }
-    if let Some(name) = between(text, "table '", "' not found") {
+    if let Some(name) = text_between(text, "table '", "' not found") {
         let name = name.rsplit('.').next().unwrap_or(name);
         return Error::new(ErrorKind::UndefinedTable, format!("relation \"{name}\" does not exist"));
     }
@@ -283,7 +283,7 @@ fn from_words_or(message: &str, otherwise: ErrorKind) -> Error {
             Some((text, rest)) => (text.trim_end_matches(['.', ' ']), Some(format!("Did you mean{rest}"))),
             None => (text, None),
         };
-        let shown = match between(text, "Invalid function '", "'") {
+        let shown = match text_between(text, "Invalid function '", "'") {
             Some(name) => format!("function {name} does not exist"),
             None => text.to_owned(),
         };
@@ -298,7 +298,7 @@ fn from_words_or(message: &str, otherwise: ErrorKind) -> Error {
     if has(&["must appear in the group by clause", "must be part of group by", "in the group by clause"]) {
         return Error::new(ErrorKind::Grouping, text.to_owned());
     }
-    if let Some(error) = unreadable_number(text).or_else(|| unreadable_other(text)) {
+    if let Some(error) = map_number_cast_error(text).or_else(|| map_date_or_bool_cast_error(text)) {
         return error;
     }
     if has(&["cannot cast string", "error parsing", "invalid input syntax", "cannot parse", "unable to parse"]) {
@@ -321,7 +321,7 @@ fn from_words_or(message: &str, otherwise: ErrorKind) -> Error {
         return Error::new(ErrorKind::AmbiguousColumn, text.to_owned());
     }
     if has(&["was not provided a value"])
-        && let Some(number) = between(text, "'$", "'")
+        && let Some(number) = text_between(text, "'$", "'")
     {
         return Error::new(ErrorKind::UndefinedParameter, format!("there is no parameter ${number}"));
     }
@@ -341,7 +341,7 @@ fn from_words_or(message: &str, otherwise: ErrorKind) -> Error {
 }
 
 /// Converts errors about misplaced aggregates, window functions and ORDER BY positions, and about invalid arguments.
-fn misplaced(text: &str, lower: &str) -> Option<Error> {
+fn map_usage_error(text: &str, lower: &str) -> Option<Error> {
     let has = |word: &str| lower.contains(word);
     Some(if has("aggregate function calls cannot be nested") {
         Error::new(ErrorKind::Grouping, "aggregate function calls cannot be nested")
@@ -394,7 +394,7 @@ fn misplaced(text: &str, lower: &str) -> Option<Error> {
     })
 }
 
-fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
+fn text_between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
     let start = text.find(before)? + before.len();
     let end = text[start..].find(after)?;
     Some(&text[start..start + end])

@@ -97,7 +97,7 @@ impl ExplainOptions {
 
 /// The reads that a plan performs at one site.
 #[derive(Default)]
-struct AtSite {
+struct SiteReads {
     /// The statements sent to the site.
     statements: Vec<String>,
     fragments: Vec<String>,
@@ -121,7 +121,7 @@ impl Engine {
         let optimized = self.optimize(state, plan)?;
         let state = &self.with_subqueries(state, &optimized, &txn, &None);
         let localized = self.localize(optimized, &txn)?;
-        let physical = self.physical(state, &localized).await?;
+        let physical = self.create_physical_plan(state, &localized).await?;
         let planning = started.elapsed();
         let mut execution = None;
         if options.analyze {
@@ -163,9 +163,9 @@ struct Report<'a> {
     execution: Option<(Duration, usize)>,
 }
 
-struct Shown<'a>(&'a dyn ExecutionPlan);
+struct NodeDisplay<'a>(&'a dyn ExecutionPlan);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for NodeDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt_as(DisplayFormatType::Default, f)
     }
@@ -205,9 +205,9 @@ impl Report<'_> {
         let kept: Vec<&str> = r.kept.iter().map(|at| r.table.fragments[*at].name.as_str()).collect();
         let name = if r.name == r.table.name { r.name.clone() } else { format!("{} {}", r.table.name, r.name) };
         let list = if kept.is_empty() { "none".to_owned() } else { kept.join(", ") };
-        let mut line = format!("Fragments of {name}: {} of {} ({list})", r.kept.len(), r.of);
-        if r.kept.len() < r.of && !r.because.is_empty() {
-            line.push_str(&format!(", others dropped by {}", r.because.join(" AND ")));
+        let mut line = format!("Fragments of {name}: {} of {} ({list})", r.kept.len(), r.total);
+        if r.kept.len() < r.total && !r.predicates.is_empty() {
+            line.push_str(&format!(", others dropped by {}", r.predicates.join(" AND ")));
         }
         line
     }
@@ -216,17 +216,17 @@ impl Report<'_> {
         self.catalog.site_name(id)
     }
 
-    fn sites(&self) -> BTreeMap<SiteId, AtSite> {
+    fn sites(&self) -> BTreeMap<SiteId, SiteReads> {
         let mut sites = BTreeMap::new();
-        collect(self.physical, &mut sites);
+        collect_site_reads(self.physical, &mut sites);
         sites
     }
 
     fn tree(&self, plan: &Arc<dyn ExecutionPlan>, depth: usize, lines: &mut Vec<String>) {
-        let plan = shown(plan);
+        let plan = skip_wrappers(plan);
         let arrow = if depth == 0 { String::new() } else { format!("{}->  ", "      ".repeat(depth - 1) + "  ") };
-        let mut line = format!("{arrow}{}", Shown(plan.as_ref()));
-        if let Some(place) = place(plan) {
+        let mut line = format!("{arrow}{}", NodeDisplay(plan.as_ref()));
+        if let Some(place) = join_distribution(plan) {
             line.push_str(&format!(" [{place}]"));
         }
         if self.options.analyze
@@ -265,7 +265,7 @@ impl Report<'_> {
             .iter()
             .map(|r| {
                 serde_json::json!({
-                    "Table": r.table.name, "Alias": r.name, "Of": r.of, "Reduced By": r.because,
+                    "Table": r.table.name, "Alias": r.name, "Of": r.total, "Reduced By": r.predicates,
                     "Kept": r.kept.iter().map(|at| r.table.fragments[*at].name.clone()).collect::<Vec<_>>(),
                 })
             })
@@ -297,8 +297,9 @@ impl Report<'_> {
     }
 
     fn json_tree(&self, plan: &Arc<dyn ExecutionPlan>) -> serde_json::Value {
-        let plan = shown(plan);
-        let mut node = serde_json::json!({ "Node Type": plan.name(), "Detail": Shown(plan.as_ref()).to_string() });
+        let plan = skip_wrappers(plan);
+        let mut node =
+            serde_json::json!({ "Node Type": plan.name(), "Detail": NodeDisplay(plan.as_ref()).to_string() });
         if self.options.analyze
             && let Some(metrics) = plan.metrics()
             && let Some(rows) = metrics.output_rows()
@@ -314,12 +315,12 @@ impl Report<'_> {
 }
 
 /// Skips `InputExec` wrappers, which EXPLAIN does not show.
-fn shown(plan: &Arc<dyn ExecutionPlan>) -> &Arc<dyn ExecutionPlan> {
-    plan.downcast_ref::<InputExec>().map_or(plan, |node| shown(node.input()))
+fn skip_wrappers(plan: &Arc<dyn ExecutionPlan>) -> &Arc<dyn ExecutionPlan> {
+    plan.downcast_ref::<InputExec>().map_or(plan, |node| skip_wrappers(node.input()))
 }
 
 /// Describes how a hash join is distributed.
-fn place(plan: &Arc<dyn ExecutionPlan>) -> Option<&'static str> {
+fn join_distribution(plan: &Arc<dyn ExecutionPlan>) -> Option<&'static str> {
     use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
     match plan.downcast_ref::<HashJoinExec>()?.mode {
         PartitionMode::CollectLeft => Some("broadcast of the first input"),
@@ -328,7 +329,7 @@ fn place(plan: &Arc<dyn ExecutionPlan>) -> Option<&'static str> {
     }
 }
 
-fn collect(plan: &Arc<dyn ExecutionPlan>, sites: &mut BTreeMap<SiteId, AtSite>) {
+fn collect_site_reads(plan: &Arc<dyn ExecutionPlan>, sites: &mut BTreeMap<SiteId, SiteReads>) {
     if let Some(scan) = plan.downcast_ref::<FragmentScanExec>() {
         for (partition, part) in scan.parts().iter().enumerate() {
             let at = sites.entry(part.site).or_default();
@@ -347,7 +348,7 @@ fn collect(plan: &Arc<dyn ExecutionPlan>, sites: &mut BTreeMap<SiteId, AtSite>) 
         at.bytes += bytes;
     }
     for child in plan.children() {
-        collect(child, sites);
+        collect_site_reads(child, sites);
     }
 }
 

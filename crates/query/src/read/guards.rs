@@ -36,26 +36,29 @@ impl AnalyzerRule for GuardedBranches {
 }
 
 fn guard(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
-    let is_truth = |expr: &Expr| expr.get_type(schema).is_ok_and(|ty| ty == DataType::Boolean);
-    let compares = |when_then_expr, else_expr| {
+    let is_boolean = |expr: &Expr| expr.get_type(schema).is_ok_and(|ty| ty == DataType::Boolean);
+    let simple_case = |when_then_expr, else_expr| {
         Transformed::yes(Expr::Case(Case { expr: Some(Box::new(lit(true))), when_then_expr, else_expr }))
     };
     Ok(match expr {
         Expr::Case(Case { expr: None, when_then_expr, else_expr })
-            if is_truth(&when_then_expr[0].1)
+            if is_boolean(&when_then_expr[0].1)
                 && (when_then_expr.iter().any(|(when, then)| can_fail(when) || can_fail(then))
                     || else_expr.as_deref().is_some_and(can_fail)) =>
         {
-            compares(when_then_expr, else_expr)
+            simple_case(when_then_expr, else_expr)
         }
         Expr::ScalarFunction(ScalarFunction { func, mut args })
             if func.name() == "coalesce"
                 && args.len() > 1
-                && args.iter().all(is_truth)
+                && args.iter().all(is_boolean)
                 && args.iter().any(can_fail) =>
         {
             let last = args.pop().map(Box::new);
-            compares(args.into_iter().map(|arg| (Box::new(arg.clone().is_not_null()), Box::new(arg))).collect(), last)
+            simple_case(
+                args.into_iter().map(|arg| (Box::new(arg.clone().is_not_null()), Box::new(arg))).collect(),
+                last,
+            )
         }
         Expr::Between(range) if between::is_nested(&range) => Transformed::yes(between::as_call(range)),
         // An aggregate's arguments are evaluated before its FILTER clause.

@@ -103,7 +103,7 @@ pub(super) fn interruptible(
     plan.transform_up(|node| {
         if let Some(join) = node.downcast_ref::<NestedLoopJoinExec>() {
             let filter = join.filter().map(|f| {
-                let guarded = Guarded { inner: f.expression().clone(), interrupt: interrupt.clone() };
+                let guarded = InterruptibleExpr { inner: f.expression().clone(), interrupt: interrupt.clone() };
                 JoinFilter::new(Arc::new(guarded), f.column_indices().to_vec(), f.schema().clone())
             });
             let projection = join.projection().as_ref().map(|p| p.to_vec());
@@ -125,38 +125,38 @@ pub(super) fn interruptible(
 }
 
 /// An expression wrapper that checks the interrupt on every evaluation.
-struct Guarded {
+struct InterruptibleExpr {
     inner: Arc<dyn PhysicalExpr>,
     interrupt: Arc<Interrupt>,
 }
 
-impl fmt::Debug for Guarded {
+impl fmt::Debug for InterruptibleExpr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&self.inner, f)
     }
 }
 
-impl fmt::Display for Guarded {
+impl fmt::Display for InterruptibleExpr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.inner, f)
     }
 }
 
-impl PartialEq for Guarded {
+impl PartialEq for InterruptibleExpr {
     fn eq(&self, other: &Self) -> bool {
         self.inner.eq(&other.inner)
     }
 }
 
-impl Eq for Guarded {}
+impl Eq for InterruptibleExpr {}
 
-impl Hash for Guarded {
+impl Hash for InterruptibleExpr {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.inner.hash(state);
     }
 }
 
-impl PhysicalExpr for Guarded {
+impl PhysicalExpr for InterruptibleExpr {
     fn data_type(&self, schema: &Schema) -> Result<DataType> {
         self.inner.data_type(schema)
     }
@@ -180,7 +180,7 @@ impl PhysicalExpr for Guarded {
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
         let inner = children.pop().unwrap_or_else(|| self.inner.clone());
-        Ok(Arc::new(Guarded { inner, interrupt: self.interrupt.clone() }))
+        Ok(Arc::new(InterruptibleExpr { inner, interrupt: self.interrupt.clone() }))
     }
 
     fn fmt_sql(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -17,26 +17,26 @@ use std::collections::{HashMap, HashSet};
 
 /// Information about a scan that is derived from the enclosing plan.
 #[derive(Clone, Debug)]
-pub(crate) struct Surroundings {
+pub(crate) struct ScanContext {
     /// The scanned table's name.
     pub(crate) table: TableReference,
     /// The table's name or alias in the statement.
     pub(crate) name: String,
     /// The result of reduction through a join, if it pruned any fragments.
-    pub(crate) through_join: Option<ThroughJoin>,
+    pub(crate) join_reduction: Option<JoinReduction>,
 }
 
 /// The fragments of a scan that remain after reduction through a join.
 #[derive(Clone, Debug)]
-pub(crate) struct ThroughJoin {
+pub(crate) struct JoinReduction {
     /// The positions of the remaining fragments.
     pub(crate) kept: Vec<usize>,
     /// The other table's name or alias in the statement.
-    pub(crate) with: String,
+    pub(crate) partner_name: String,
 }
 
 /// The scan and table column that a plan column comes from.
-pub(super) struct Origin<'a> {
+pub(super) struct ColumnOrigin<'a> {
     scan: &'a TableScan,
     pub(super) table: &'a AtollTable,
     pub(super) column: String,
@@ -44,12 +44,12 @@ pub(super) struct Origin<'a> {
 
 /// Traces a column to its scan, through nodes that only remove rows or add columns. Below such nodes, removing a row
 /// from the scan removes only the output rows that carry its value.
-pub(super) fn origin<'a>(plan: &'a LogicalPlan, column: &Column) -> Option<Origin<'a>> {
+pub(super) fn origin<'a>(plan: &'a LogicalPlan, column: &Column) -> Option<ColumnOrigin<'a>> {
     match plan {
         LogicalPlan::TableScan(scan) => {
             let named = column.relation.as_ref().is_none_or(|r| *r == scan.table_name);
             let table = table_of(scan).filter(|_| named && scan.projected_schema.has_column(column))?;
-            Some(Origin { scan, table, column: column.name.clone() })
+            Some(ColumnOrigin { scan, table, column: column.name.clone() })
         }
         LogicalPlan::Filter(f) => origin(&f.input, column),
         LogicalPlan::SubqueryAlias(alias) => {
@@ -78,23 +78,23 @@ pub(super) fn origin<'a>(plan: &'a LogicalPlan, column: &Column) -> Option<Origi
 }
 
 /// Returns the context of each Atoll table scan, in the order of a traversal that includes subqueries.
-pub(crate) fn surroundings(plan: &LogicalPlan) -> Vec<Surroundings> {
+pub(crate) fn scan_contexts(plan: &LogicalPlan) -> Vec<ScanContext> {
     let mut scans: Vec<(*const TableScan, TableReference)> = vec![];
-    let mut found = Found::default();
+    let mut analysis = ScanAnalysis::default();
     // These traversals cannot fail, because the closures never do.
     let _ = plan.apply_with_subqueries(|node| {
         match node {
             LogicalPlan::SubqueryAlias(alias) => {
-                if let Some(scan) = renamed(&alias.input) {
-                    found.names.insert(scan, alias.alias.to_string());
+                if let Some(scan) = aliased_scan(&alias.input) {
+                    analysis.names.insert(scan, alias.alias.to_string());
                 }
             }
             LogicalPlan::TableScan(scan) if table_of(scan).is_some() => {
-                let place = std::ptr::from_ref(scan);
-                if scans.iter().any(|(other, _)| *other == place) {
-                    found.shared.insert(place);
+                let address = std::ptr::from_ref(scan);
+                if scans.iter().any(|(other, _)| *other == address) {
+                    analysis.shared.insert(address);
                 }
-                scans.push((place, scan.table_name.clone()));
+                scans.push((address, scan.table_name.clone()));
             }
             _ => {}
         }
@@ -104,46 +104,46 @@ pub(crate) fn surroundings(plan: &LogicalPlan) -> Vec<Surroundings> {
     for _ in 0..2 {
         let _ = plan.apply_with_subqueries(|node| {
             if let LogicalPlan::Join(join) = node {
-                reduce(join, &mut found);
+                reduce(join, &mut analysis);
             }
             Ok(TreeNodeRecursion::Continue)
         });
     }
-    let around = |(place, table): (*const TableScan, TableReference)| Surroundings {
-        name: found.names.get(&place).cloned().unwrap_or_else(|| table.to_string()),
-        through_join: found.through.get(&place).cloned(),
+    let to_context = |(address, table): (*const TableScan, TableReference)| ScanContext {
+        name: analysis.names.get(&address).cloned().unwrap_or_else(|| table.to_string()),
+        join_reduction: analysis.join_reductions.get(&address).cloned(),
         table,
     };
-    scans.into_iter().map(around).collect()
+    scans.into_iter().map(to_context).collect()
 }
 
 /// Returns the single scan that an alias refers to, if any.
-fn renamed(plan: &LogicalPlan) -> Option<&TableScan> {
+fn aliased_scan(plan: &LogicalPlan) -> Option<&TableScan> {
     match plan {
         LogicalPlan::TableScan(scan) => Some(scan),
-        LogicalPlan::Filter(f) => renamed(&f.input),
-        LogicalPlan::Projection(p) => renamed(&p.input),
+        LogicalPlan::Filter(f) => aliased_scan(&f.input),
+        LogicalPlan::Projection(p) => aliased_scan(&p.input),
         _ => None,
     }
 }
 
 /// Analysis results, keyed by the address of the scan because several scans can share a name.
 #[derive(Default)]
-struct Found {
+struct ScanAnalysis {
     names: HashMap<*const TableScan, String>,
-    through: HashMap<*const TableScan, ThroughJoin>,
+    join_reductions: HashMap<*const TableScan, JoinReduction>,
     /// Scans that appear in the plan more than once, for example in a WITH query. They are not pruned, because a
     /// fragment that one join does not need may be needed by another.
     shared: HashSet<*const TableScan>,
 }
 
-impl Found {
+impl ScanAnalysis {
     fn name(&self, scan: &TableScan) -> String {
         self.names.get(&std::ptr::from_ref(scan)).cloned().unwrap_or_else(|| scan.table_name.to_string())
     }
 }
 
-fn reduce(join: &Join, found: &mut Found) {
+fn reduce(join: &Join, analysis: &mut ScanAnalysis) {
     let (left_shrinks, right_shrinks) = match join.join_type {
         JoinType::Inner | JoinType::LeftSemi | JoinType::RightSemi => (true, true),
         JoinType::Left | JoinType::LeftAnti | JoinType::LeftMark => (false, true),
@@ -153,37 +153,44 @@ fn reduce(join: &Join, found: &mut Found) {
     for (l, r) in &join.on {
         let (Expr::Column(l), Expr::Column(r)) = (l, r) else { continue };
         let (Some(left), Some(right)) = (origin(&join.left, l), origin(&join.right, r)) else { continue };
-        let kept = |of: &Origin<'_>| {
-            let mut kept = of.table.reduce(&of.scan.filters);
-            if let Some(f) = found.through.get(&std::ptr::from_ref(of.scan)) {
+        let kept = |source: &ColumnOrigin<'_>| {
+            let mut kept = source.table.reduce(&source.scan.filters);
+            if let Some(f) = analysis.join_reductions.get(&std::ptr::from_ref(source.scan)) {
                 kept.retain(|k| f.kept.contains(k));
             }
             kept
         };
         let (lk, rk) = (kept(&left), kept(&right));
-        let Some(pairs) = partners(&left.table.table, &left.column, &right.table.table, &right.column) else {
+        let Some(pairs) = matching_fragment_pairs(&left.table.table, &left.column, &right.table.table, &right.column)
+        else {
             continue;
         };
         if right_shrinks {
             let rest = rk.iter().copied().filter(|at| pairs.iter().any(|(a, b)| b == at && lk.contains(a)));
-            note(found, &right, rest.collect(), rk.len(), &left);
+            record_reduction(analysis, &right, rest.collect(), rk.len(), &left);
         }
         if left_shrinks {
             let rest = lk.iter().copied().filter(|at| pairs.iter().any(|(a, b)| a == at && rk.contains(b)));
-            note(found, &left, rest.collect(), lk.len(), &right);
+            record_reduction(analysis, &left, rest.collect(), lk.len(), &right);
         }
     }
 }
 
-fn note(found: &mut Found, of: &Origin<'_>, kept: Vec<usize>, before: usize, partner: &Origin<'_>) {
-    if kept.len() < before && !found.shared.contains(&std::ptr::from_ref(of.scan)) {
-        let with = found.name(partner.scan);
-        found.through.insert(of.scan, ThroughJoin { kept, with });
+fn record_reduction(
+    analysis: &mut ScanAnalysis,
+    source: &ColumnOrigin<'_>,
+    kept: Vec<usize>,
+    before: usize,
+    partner: &ColumnOrigin<'_>,
+) {
+    if kept.len() < before && !analysis.shared.contains(&std::ptr::from_ref(source.scan)) {
+        let partner_name = analysis.name(partner.scan);
+        analysis.join_reductions.insert(source.scan, JoinReduction { kept, partner_name });
     }
 }
 
 /// Returns the pairs of fragments whose rows can be equal in the given columns, or `None` if any pair can.
-pub(super) fn partners(
+pub(super) fn matching_fragment_pairs(
     left: &Table,
     left_column: &str,
     right: &Table,
@@ -194,10 +201,10 @@ pub(super) fn partners(
     if lt != rt {
         return None;
     }
-    if let Some(pairs) = derived(left, lc, right, rc) {
+    if let Some(pairs) = derived_fragment_pairs(left, lc, right, rc) {
         return Some(pairs);
     }
-    if let Some(pairs) = derived(right, rc, left, lc) {
+    if let Some(pairs) = derived_fragment_pairs(right, rc, left, lc) {
         return Some(pairs.into_iter().map(|(a, b)| (b, a)).collect());
     }
     // If both tables are fragmented on the column in the same way, equal values are in fragments with equal bounds.
@@ -231,7 +238,12 @@ pub(super) fn partners(
 }
 
 /// If `child` is derived from `parent` on these columns, pairs each child fragment with its parent fragment.
-fn derived(child: &Table, column: ColumnId, parent: &Table, parent_column: ColumnId) -> Option<Vec<(usize, usize)>> {
+fn derived_fragment_pairs(
+    child: &Table,
+    column: ColumnId,
+    parent: &Table,
+    parent_column: ColumnId,
+) -> Option<Vec<(usize, usize)>> {
     let Fragmentation::Derived { parent: id, column: c, parent_column: p, .. } = &child.fragmentation else {
         return None;
     };
@@ -243,8 +255,8 @@ fn derived(child: &Table, column: ColumnId, parent: &Table, parent_column: Colum
         .iter()
         .enumerate()
         .map(|(at, fragment)| {
-            let FragmentBounds::Derived(of) = fragment.bounds else { return None };
-            Some((at, parent.fragment_position(of)?))
+            let FragmentBounds::Derived(source) = fragment.bounds else { return None };
+            Some((at, parent.fragment_position(source)?))
         })
         .collect()
 }

@@ -7,7 +7,7 @@
 //!
 //! Invariant: the replacement plan has the same columns as the join, in the same order and with the same qualifiers.
 
-use super::apply::{Kind, Rewriter, field_name, has_subquery};
+use super::apply::{ApplyKind, Rewriter, field_name, has_subquery};
 use super::correlation::pulls_up;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{Column, DFSchema, Result, TableReference, UnnestOptions};
@@ -24,22 +24,24 @@ const ROWS: &str = "\u{1}rows";
 ///
 /// # Errors
 /// Fails if the replacement plan cannot be built.
-pub(super) fn replace(join: Join) -> Result<Transformed<LogicalPlan>> {
-    let Some((alias, subquery)) = lateral(&join.right) else { return Ok(Transformed::no(LogicalPlan::Join(join))) };
+pub(super) fn rewrite_join(join: Join) -> Result<Transformed<LogicalPlan>> {
+    let Some((alias, subquery)) = as_lateral_subquery(&join.right) else {
+        return Ok(Transformed::no(LogicalPlan::Join(join)));
+    };
     if subquery.outer_ref_columns.is_empty() || !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
         return Ok(Transformed::no(LogicalPlan::Join(join)));
     }
     if join.join_type == JoinType::Inner
-        && let Some(made) = InRows::of(&join.left, &subquery.subquery)?
+        && let Some(inlined) = InlinedSubquery::try_inline(&join.left, &subquery.subquery)?
     {
-        let plan = made.finish(subquery.subquery.schema(), alias)?;
+        let plan = inlined.finish(subquery.subquery.schema(), alias)?;
         return filtered(plan, join.filter).map(Transformed::yes);
     }
-    let local = Rewriter::within(join.left.schema()).is_local(subquery)?;
+    let local = Rewriter::for_schema(join.left.schema()).is_local(subquery)?;
     if local && pulls_up(subquery, false)? {
         return Ok(Transformed::no(LogicalPlan::Join(join)));
     }
-    dependent(&join, alias, subquery).map(Transformed::yes)
+    plan_dependent_join(&join, alias, subquery).map(Transformed::yes)
 }
 
 /// Converts a lateral subquery that is first in FROM to an ordinary subquery. In that position it can only reference
@@ -47,7 +49,7 @@ pub(super) fn replace(join: Join) -> Result<Transformed<LogicalPlan>> {
 ///
 /// # Errors
 /// Fails if the plan cannot be rebuilt.
-pub(super) fn first(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(super) fn unwrap_leading_subquery(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let mut right = false;
     let joins = matches!(node, LogicalPlan::Join(_));
     if matches!(node, LogicalPlan::SubqueryAlias(_)) {
@@ -72,7 +74,7 @@ pub(super) fn first(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     })
 }
 
-fn lateral(right: &LogicalPlan) -> Option<(Option<&TableReference>, &Subquery)> {
+fn as_lateral_subquery(right: &LogicalPlan) -> Option<(Option<&TableReference>, &Subquery)> {
     match right {
         LogicalPlan::Subquery(subquery) => Some((None, subquery)),
         LogicalPlan::SubqueryAlias(SubqueryAlias { input, alias, .. }) => match input.as_ref() {
@@ -103,16 +105,16 @@ fn renamed(value: Expr, column: &Column, alias: Option<&TableReference>) -> Expr
 
 /// A subquery without tables, inlined into the rows of the left side. The subquery's columns follow those of the left
 /// side, under internal names.
-struct InRows<'l> {
+struct InlinedSubquery<'l> {
     left: &'l LogicalPlan,
     plan: LogicalPlan,
     /// For each column of the subquery, its name in `plan`.
     names: Vec<Column>,
 }
 
-impl<'l> InRows<'l> {
+impl<'l> InlinedSubquery<'l> {
     /// Inlines the subquery. Returns `None` if it reads a relation or cannot be evaluated row by row.
-    fn of(left: &'l LogicalPlan, plan: &LogicalPlan) -> Result<Option<Self>> {
+    fn try_inline(left: &'l LogicalPlan, plan: &LogicalPlan) -> Result<Option<Self>> {
         if plan.expressions().iter().any(has_subquery) {
             return Ok(None);
         }
@@ -122,9 +124,9 @@ impl<'l> InRows<'l> {
         | LogicalPlan::SubqueryAlias(SubqueryAlias { input, .. })) = plan
         else {
             let row = matches!(plan, LogicalPlan::EmptyRelation(empty) if empty.produce_one_row);
-            return Ok(row.then(|| InRows { left, plan: left.clone(), names: vec![] }));
+            return Ok(row.then(|| InlinedSubquery { left, plan: left.clone(), names: vec![] }));
         };
-        let Some(below) = Self::of(left, input)? else { return Ok(None) };
+        let Some(below) = Self::try_inline(left, input)? else { return Ok(None) };
         match plan {
             LogicalPlan::Projection(projection) => below.project(input, &projection.expr),
             LogicalPlan::Filter(filter) => below.filter(input, &filter.predicate),
@@ -135,12 +137,12 @@ impl<'l> InRows<'l> {
 
     /// Rewrites an expression over a node of the subquery to use the columns of `plan`. Returns `None` if it references
     /// a query further out.
-    fn moved(&self, input: &LogicalPlan, expr: &Expr) -> Result<Option<Expr>> {
-        let mut within = true;
+    fn rebase_expr(&self, input: &LogicalPlan, expr: &Expr) -> Result<Option<Expr>> {
+        let mut is_local = true;
         let moved = expr.clone().transform(|e| {
             Ok(match e {
                 Expr::OuterReferenceColumn(_, column) => {
-                    within &= self.left.schema().has_column(&column);
+                    is_local &= self.left.schema().has_column(&column);
                     Transformed::yes(Expr::Column(column))
                 }
                 Expr::Column(column) => {
@@ -149,25 +151,25 @@ impl<'l> InRows<'l> {
                 e => Transformed::no(e),
             })
         })?;
-        Ok(within.then_some(moved.data))
+        Ok(is_local.then_some(moved.data))
     }
 
     fn project(self, input: &LogicalPlan, exprs: &[Expr]) -> Result<Option<Self>> {
         let mut all = columns(self.left.schema());
         let mut names = vec![];
         for expr in exprs {
-            let Some(moved) = self.moved(input, expr)? else { return Ok(None) };
+            let Some(moved) = self.rebase_expr(input, expr)? else { return Ok(None) };
             let name = format!("{ROWS}{}", all.len());
             all.push(moved.unalias().alias(&name));
             names.push(Column::new_unqualified(name));
         }
         let plan = LogicalPlan::Projection(Projection::try_new(all, Arc::new(self.plan))?);
-        Ok(Some(InRows { left: self.left, plan, names }))
+        Ok(Some(InlinedSubquery { left: self.left, plan, names }))
     }
 
     fn filter(self, input: &LogicalPlan, predicate: &Expr) -> Result<Option<Self>> {
-        let Some(predicate) = self.moved(input, predicate)? else { return Ok(None) };
-        Ok(Some(InRows { plan: filtered(self.plan, Some(predicate))?, ..self }))
+        let Some(predicate) = self.rebase_expr(input, predicate)? else { return Ok(None) };
+        Ok(Some(InlinedSubquery { plan: filtered(self.plan, Some(predicate))?, ..self }))
     }
 
     fn unnest(self, unnest: &Unnest) -> Result<Option<Self>> {
@@ -192,7 +194,7 @@ impl<'l> InRows<'l> {
             })
             .collect::<Result<Vec<_>>>()?;
         let plan = LogicalPlanBuilder::from(self.plan).unnest_columns_with_options(exec_columns, options)?.build()?;
-        Ok(Some(InRows { left: self.left, plan, names }))
+        Ok(Some(InlinedSubquery { left: self.left, plan, names }))
     }
 
     /// Projects the left side's columns, followed by the subquery's columns under their names in the join.
@@ -206,17 +208,17 @@ impl<'l> InRows<'l> {
 }
 
 /// Plans a dependent join: collects the subquery's rows into an array for each left row, then unnests the array.
-fn dependent(join: &Join, alias: Option<&TableReference>, subquery: &Subquery) -> Result<LogicalPlan> {
+fn plan_dependent_join(join: &Join, alias: Option<&TableReference>, subquery: &Subquery) -> Result<LogicalPlan> {
     let left = join.left.schema();
     let or_null = join.join_type == JoinType::Left;
     let inner = subquery.subquery.schema();
     let (plan, condition) = match &join.filter {
         // In a left join, the condition must be applied before deciding whether a left row has a match.
-        Some(condition) if or_null => (correlated(subquery, left, alias, condition)?, None),
+        Some(condition) if or_null => (push_condition_into_subquery(subquery, left, alias, condition)?, None),
         condition => (subquery.clone(), condition.clone()),
     };
     let mut exprs = columns(left);
-    exprs.push(Rewriter::within(left).function(Kind::Rows { or_null }, &plan, None)?.alias(ROWS));
+    exprs.push(Rewriter::for_schema(left).build_apply_call(ApplyKind::Rows { or_null }, &plan, None)?.alias(ROWS));
     let plan = LogicalPlan::Projection(Projection::try_new(exprs, join.left.clone())?);
     let plan = LogicalPlanBuilder::from(plan)
         .unnest_column_with_options(ROWS, UnnestOptions::default().with_preserve_nulls(false))?
@@ -230,7 +232,7 @@ fn dependent(join: &Join, alias: Option<&TableReference>, subquery: &Subquery) -
 }
 
 /// Pushes a join condition over both sides into the subquery as a correlated filter.
-fn correlated(
+fn push_condition_into_subquery(
     subquery: &Subquery,
     left: &DFSchema,
     alias: Option<&TableReference>,

@@ -25,17 +25,17 @@ pub(crate) struct Reduction {
     /// The positions of the remaining fragments.
     pub(crate) kept: Vec<usize>,
     /// The number of fragments before reduction.
-    pub(crate) of: usize,
+    pub(crate) total: usize,
     /// The predicates used for pruning, as SQL-like text.
-    pub(crate) because: Vec<String>,
+    pub(crate) predicates: Vec<String>,
 }
 
 /// A localized plan.
-pub(crate) struct Localized {
+pub(crate) struct LocalizedPlan {
     /// The plan, with joins of colocated tables split into per-fragment joins.
     pub(crate) plan: LogicalPlan,
     /// The plan without per-fragment joins or pushdown to sites, if it differs from `plan`.
-    pub(crate) whole: Option<LogicalPlan>,
+    pub(crate) fallback: Option<LogicalPlan>,
     /// The reduction of each scan.
     pub(crate) reductions: Vec<Reduction>,
 }
@@ -49,43 +49,51 @@ pub(crate) fn table_of(scan: &TableScan) -> Option<&AtollTable> {
 ///
 /// # Errors
 /// Fails only if the plan cannot be rebuilt.
-pub(crate) fn localize(plan: LogicalPlan, cluster: &Arc<dyn Cluster>, txn: &Arc<dyn Transaction>) -> Result<Localized> {
+pub(crate) fn localize(
+    plan: LogicalPlan,
+    cluster: &Arc<dyn Cluster>,
+    txn: &Arc<dyn Transaction>,
+) -> Result<LocalizedPlan> {
     let mut reductions = vec![];
     // Both traversals visit the scans in the same order: a node's subqueries, then its inputs.
-    let mut surroundings = join::surroundings(&plan).into_iter();
+    let mut contexts = join::scan_contexts(&plan).into_iter();
     let plan = plan.transform_up_with_subqueries(|node| {
         let LogicalPlan::TableScan(mut scan) = node else { return Ok(Transformed::no(node)) };
         let Some(table) = table_of(&scan) else { return Ok(Transformed::no(LogicalPlan::TableScan(scan))) };
-        let around = surroundings.next().filter(|around| around.table == scan.table_name);
-        let mut because: Vec<String> = scan.filters.iter().map(|f| f.to_string()).collect();
+        let context = contexts.next().filter(|context| context.table == scan.table_name);
+        let mut predicates: Vec<String> = scan.filters.iter().map(|f| f.to_string()).collect();
         let mut kept = table.reduce(&scan.filters);
-        if let Some(through) = around.as_ref().and_then(|around| around.through_join.as_ref()) {
+        if let Some(through) = context.as_ref().and_then(|context| context.join_reduction.as_ref()) {
             let before = kept.len();
             kept.retain(|at| through.kept.contains(at));
             if kept.len() < before {
-                because.push(format!("join with {}", through.with));
+                predicates.push(format!("join with {}", through.partner_name));
             }
         }
         reductions.push(Reduction {
             table: table.table.clone(),
-            name: around.map_or_else(|| scan.table_name.to_string(), |around| around.name),
+            name: context.map_or_else(|| scan.table_name.to_string(), |context| context.name),
             kept: kept.clone(),
-            of: table.all_fragments().len(),
-            because,
+            total: table.all_fragments().len(),
+            predicates,
         });
         if kept.is_empty() {
             let schema = scan.projected_schema.clone();
             return Ok(Transformed::yes(LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema })));
         }
-        let bound = table.bind(Binding { txn: txn.clone(), cluster: cluster.clone(), fragments: kept, at: None });
+        let bound = table.bind(Binding { txn: txn.clone(), cluster: cluster.clone(), fragments: kept, site: None });
         scan.source = provider_as_source(Arc::new(bound));
         Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
     })?;
-    let apart = partition_wise::take_apart(plan.data.clone())?;
-    let whole = apart.transformed.then_some(plan.data);
-    Ok(match sites::hand_down(&apart.data, cluster, txn)? {
+    let partition_wise_plan = partition_wise::split_joins(plan.data.clone())?;
+    let fallback = partition_wise_plan.transformed.then_some(plan.data);
+    Ok(match sites::push_down_to_sites(&partition_wise_plan.data, cluster, txn)? {
         // The fallback plan has no pushdown, but can still read from every site.
-        Some(down) => Localized { plan: down, whole: Some(whole.unwrap_or(apart.data)), reductions },
-        None => Localized { plan: apart.data, whole, reductions },
+        Some(pushed_down) => LocalizedPlan {
+            plan: pushed_down,
+            fallback: Some(fallback.unwrap_or(partition_wise_plan.data)),
+            reductions,
+        },
+        None => LocalizedPlan { plan: partition_wise_plan.data, fallback, reductions },
     })
 }

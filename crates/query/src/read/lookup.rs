@@ -7,7 +7,7 @@
 //! Wasted work is bounded: if too many rows match for an index to pay off, they are discarded and the full scan runs
 //! instead.
 
-use super::access::Access;
+use super::access::AccessPath;
 use super::error::external;
 use super::predicate::{self, Domains};
 use atoll_model::{Domain, Result, Table};
@@ -22,50 +22,50 @@ use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
 
 /// The cost of one index lookup, in sequentially read rows.
-const ROWS_FOR_ONE: u64 = 16;
+const ROWS_PER_LOOKUP: u64 = 16;
 /// Maximum number of rows that a lookup buffers.
 const MAX_ROWS: usize = 8192;
 /// A row count that exceeds the lookup limit.
-pub(super) const TOO_MANY: usize = MAX_ROWS + 1;
+pub(super) const TOO_MANY_ROWS: usize = MAX_ROWS + 1;
 const MAX_BYTES: usize = 4 << 20;
 /// Number of concurrent lookups, to hide the latency of remote nodes.
-const AT_A_TIME: usize = 16;
+const MAX_CONCURRENT_LOOKUPS: usize = 16;
 
 /// Returns an access path for the current values of a scan's dynamic filters, or `None` if the planned path is at least
 /// as good.
-pub(super) fn access(
+pub(super) fn choose_access_path(
     table: &Table,
     columns: &[usize],
     domains: &Domains,
-    planned: &Access,
+    planned: &AccessPath,
     filters: &[Arc<dyn PhysicalExpr>],
     rows: u64,
-) -> Option<Access> {
-    if planned.equal > 0 {
+) -> Option<AccessPath> {
+    if planned.equality_columns > 0 {
         return None;
     }
     let mut narrowed = domains.clone();
     for filter in filters {
-        let growing = filter.downcast_ref::<DynamicFilterPhysicalExpr>()?.current().ok()?;
-        for part in split_conjunction(&growing) {
-            if let Some((column, values)) = values(table, columns, part) {
+        let current_filter = filter.downcast_ref::<DynamicFilterPhysicalExpr>()?.current().ok()?;
+        for part in split_conjunction(&current_filter) {
+            if let Some((column, values)) = in_list_domain(table, columns, part) {
                 predicate::narrow(&mut narrowed, table.columns[column].id, values);
             }
         }
     }
-    let found = Access::choose(table, &narrowed, rows);
-    let worth_it = found.equal > 0 && found.ranges.len() as u64 * ROWS_FOR_ONE <= rows;
+    let found = AccessPath::choose(table, &narrowed, rows);
+    let worth_it = found.equality_columns > 0 && found.ranges.len() as u64 * ROWS_PER_LOOKUP <= rows;
     worth_it.then_some(found)
 }
 
 /// Extracts the column and values from `column IN (…)`.
-fn values(table: &Table, columns: &[usize], part: &Arc<dyn PhysicalExpr>) -> Option<(usize, Domain)> {
+fn in_list_domain(table: &Table, columns: &[usize], part: &Arc<dyn PhysicalExpr>) -> Option<(usize, Domain)> {
     let list = part.downcast_ref::<InListExpr>().filter(|list| !list.negated())?;
     let column = *columns.get(list.expr().downcast_ref::<Column>()?.index())?;
     let ty = &table.columns[column].ty;
     let mut values = Vec::with_capacity(list.len());
     for value in list.list() {
-        values.extend(predicate::membership(value.downcast_ref::<Literal>()?.value(), ty)?);
+        values.extend(predicate::equal_value(value.downcast_ref::<Literal>()?.value(), ty)?);
     }
     Some((column, Domain::Values(values)))
 }
@@ -77,11 +77,11 @@ pub(super) async fn fetch(
     rows: u64,
     order: Option<&LexOrdering>,
 ) -> datafusion::common::Result<Option<Vec<RecordBatch>>> {
-    let mut rows_left = ((rows / ROWS_FOR_ONE) as usize).min(MAX_ROWS);
+    let mut rows_left = ((rows / ROWS_PER_LOOKUP) as usize).min(MAX_ROWS);
     let mut bytes_left = MAX_BYTES;
     let mut found = vec![];
     let one = |range| scan(range).unwrap_or_else(|error| stream::iter([Err(error)]).boxed());
-    let mut all = stream::iter(ranges).flat_map_unordered(AT_A_TIME, one);
+    let mut all = stream::iter(ranges).flat_map_unordered(MAX_CONCURRENT_LOOKUPS, one);
     while let Some(batch) = all.try_next().await.map_err(external)? {
         let left = rows_left.checked_sub(batch.num_rows()).zip(bytes_left.checked_sub(batch.get_array_memory_size()));
         let Some(left) = left else { return Ok(None) };

@@ -18,17 +18,17 @@ use datafusion::logical_expr::{
 use std::sync::Arc;
 
 /// Aggregates whose result depends on the order of their input.
-const ORDERED: [&str; 2] = ["array_agg", "string_agg"];
+const ORDER_SENSITIVE_AGGREGATES: [&str; 2] = ["array_agg", "string_agg"];
 
 /// Name prefix for a sort key that is not among the subquery's columns. User identifiers do not contain this control
 /// character.
-const KEY: &str = "\u{1}key";
+const SORT_KEY_PREFIX: &str = "\u{1}key";
 
 /// Pulls up the sorts of subqueries in an unoptimized plan.
 ///
 /// # Errors
 /// Fails if the plan cannot be rebuilt.
-pub(crate) fn keep(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn pull_up_sorts(plan: LogicalPlan) -> Result<LogicalPlan> {
     let mut sorts = false;
     plan.apply_with_subqueries(|node| {
         sorts |= matches!(node, LogicalPlan::Sort(_));
@@ -37,28 +37,30 @@ pub(crate) fn keep(plan: LogicalPlan) -> Result<LogicalPlan> {
     if !sorts {
         return Ok(plan);
     }
-    let plan = match Raised::from(&plan)? {
-        Some(raised) if raised.left_subquery && !raised.limited => raised.sorted(&plan)?,
+    let plan = match PulledUpSort::pull_up(&plan)? {
+        Some(pulled) if pulled.from_subquery && !pulled.limited => pulled.into_sorted(&plan)?,
         _ => plan,
     };
     plan.transform_down_with_subqueries(|node| {
         Ok(match node {
-            LogicalPlan::Limit(limit) => match Raised::from(&limit.input)?.filter(|raised| raised.left_subquery) {
-                Some(raised) => {
-                    let input = Arc::new(raised.sorted(&limit.input)?);
-                    Transformed::yes(LogicalPlan::Limit(Limit { input, ..limit }))
+            LogicalPlan::Limit(limit) => {
+                match PulledUpSort::pull_up(&limit.input)?.filter(|pulled| pulled.from_subquery) {
+                    Some(pulled) => {
+                        let input = Arc::new(pulled.into_sorted(&limit.input)?);
+                        Transformed::yes(LogicalPlan::Limit(Limit { input, ..limit }))
+                    }
+                    None => Transformed::no(LogicalPlan::Limit(limit)),
                 }
-                None => Transformed::no(LogicalPlan::Limit(limit)),
-            },
-            LogicalPlan::Aggregate(aggregate) if aggregate.aggr_expr.iter().any(shows_order) => {
-                match Raised::from(&aggregate.input)?.filter(|raised| raised.left_subquery) {
-                    Some(raised) => Transformed::yes(raised.aggregated(aggregate)?),
+            }
+            LogicalPlan::Aggregate(aggregate) if aggregate.aggr_expr.iter().any(aggregate_uses_input_order) => {
+                match PulledUpSort::pull_up(&aggregate.input)?.filter(|pulled| pulled.from_subquery) {
+                    Some(pulled) => Transformed::yes(pulled.into_aggregate(aggregate)?),
                     None => Transformed::no(LogicalPlan::Aggregate(aggregate)),
                 }
             }
-            LogicalPlan::Window(window) if window.window_expr.iter().any(follows_order) => {
-                match Raised::from(&window.input)?.filter(|raised| raised.left_subquery) {
-                    Some(raised) => Transformed::yes(raised.windowed(window)?),
+            LogicalPlan::Window(window) if window.window_expr.iter().any(window_uses_input_order) => {
+                match PulledUpSort::pull_up(&window.input)?.filter(|pulled| pulled.from_subquery) {
+                    Some(pulled) => Transformed::yes(pulled.into_window(window)?),
                     None => Transformed::no(LogicalPlan::Window(window)),
                 }
             }
@@ -69,84 +71,90 @@ pub(crate) fn keep(plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// Returns true for a window function without PARTITION BY or ORDER BY, which processes rows in input order.
-fn follows_order(expr: &Expr) -> bool {
+fn window_uses_input_order(expr: &Expr) -> bool {
     match expr {
-        Expr::Alias(alias) => follows_order(&alias.expr),
+        Expr::Alias(alias) => window_uses_input_order(&alias.expr),
         Expr::WindowFunction(call) => call.params.order_by.is_empty() && call.params.partition_by.is_empty(),
         _ => false,
     }
 }
 
 /// Returns true for an order-sensitive aggregate that has no ORDER BY of its own.
-fn shows_order(expr: &Expr) -> bool {
+fn aggregate_uses_input_order(expr: &Expr) -> bool {
     match expr {
-        Expr::Alias(alias) => shows_order(&alias.expr),
+        Expr::Alias(alias) => aggregate_uses_input_order(&alias.expr),
         Expr::AggregateFunction(AggregateFunction { func, params }) => {
-            ORDERED.contains(&func.name()) && params.order_by.is_empty() && !params.distinct
+            ORDER_SENSITIVE_AGGREGATES.contains(&func.name()) && params.order_by.is_empty() && !params.distinct
         }
         _ => false,
     }
 }
 
 /// A plan with its sort removed, and the sort keys expressed over the plan's output columns.
-struct Raised {
+struct PulledUpSort {
     plan: LogicalPlan,
     keys: Vec<SortExpr>,
     /// True if the sort came from a subquery.
-    left_subquery: bool,
+    from_subquery: bool,
     /// True if the sort was pulled through a LIMIT, which retains its own copy of the sort.
     limited: bool,
 }
 
-impl Raised {
+impl PulledUpSort {
     /// Pulls up the sort that determines the order of `plan`. Returns `None` if there is no such sort.
-    fn from(plan: &LogicalPlan) -> Result<Option<Self>> {
+    fn pull_up(plan: &LogicalPlan) -> Result<Option<Self>> {
         Ok(match plan {
-            LogicalPlan::Sort(Sort { expr, input, fetch: None }) => {
-                Some(Raised { plan: input.as_ref().clone(), keys: expr.clone(), left_subquery: false, limited: false })
-            }
-            LogicalPlan::Limit(limit) => Self::from(&limit.input)?.map(|raised| {
-                let input = Sort { expr: raised.keys.clone(), input: Arc::new(raised.plan.clone()), fetch: None };
-                let plan = LogicalPlan::Limit(Limit { input: Arc::new(LogicalPlan::Sort(input)), ..limit.clone() });
-                Raised { plan, limited: true, ..raised }
+            LogicalPlan::Sort(Sort { expr, input, fetch: None }) => Some(PulledUpSort {
+                plan: input.as_ref().clone(),
+                keys: expr.clone(),
+                from_subquery: false,
+                limited: false,
             }),
-            LogicalPlan::Filter(filter) => Self::from(&filter.input)?
-                .map(|raised| {
-                    let plan = Filter::try_new(filter.predicate.clone(), Arc::new(raised.plan.clone()))?;
-                    Ok::<_, datafusion::error::DataFusionError>(Raised { plan: LogicalPlan::Filter(plan), ..raised })
+            LogicalPlan::Limit(limit) => Self::pull_up(&limit.input)?.map(|pulled| {
+                let input = Sort { expr: pulled.keys.clone(), input: Arc::new(pulled.plan.clone()), fetch: None };
+                let plan = LogicalPlan::Limit(Limit { input: Arc::new(LogicalPlan::Sort(input)), ..limit.clone() });
+                PulledUpSort { plan, limited: true, ..pulled }
+            }),
+            LogicalPlan::Filter(filter) => Self::pull_up(&filter.input)?
+                .map(|pulled| {
+                    let plan = Filter::try_new(filter.predicate.clone(), Arc::new(pulled.plan.clone()))?;
+                    Ok::<_, datafusion::error::DataFusionError>(PulledUpSort {
+                        plan: LogicalPlan::Filter(plan),
+                        ..pulled
+                    })
                 })
                 .transpose()?,
             LogicalPlan::SubqueryAlias(alias) => {
-                let Some(raised) = Self::from(&alias.input)? else { return Ok(None) };
-                let inner = raised.plan.schema().clone();
-                let plan = SubqueryAlias::try_new(Arc::new(raised.plan), alias.alias.clone())?;
+                let Some(pulled) = Self::pull_up(&alias.input)? else { return Ok(None) };
+                let inner = pulled.plan.schema().clone();
+                let plan = SubqueryAlias::try_new(Arc::new(pulled.plan), alias.alias.clone())?;
                 let outer = plan.schema.columns();
-                let keys = renamed(raised.keys, |column| Ok(outer[inner.index_of_column(column)?].clone()))?;
-                Some(Raised { plan: LogicalPlan::SubqueryAlias(plan), keys, left_subquery: true, ..raised })
+                let keys = rename_key_columns(pulled.keys, |column| Ok(outer[inner.index_of_column(column)?].clone()))?;
+                Some(PulledUpSort { plan: LogicalPlan::SubqueryAlias(plan), keys, from_subquery: true, ..pulled })
             }
             LogicalPlan::Projection(projection) => {
-                let Some(raised) = Self::from(&projection.input)? else { return Ok(None) };
+                let Some(pulled) = Self::pull_up(&projection.input)? else { return Ok(None) };
                 let mut exprs = projection.expr.clone();
-                let mut places = vec![];
-                for key in &raised.keys {
+                let mut positions = vec![];
+                for key in &pulled.keys {
                     let known = exprs.iter().position(|expr| expr.clone().unalias() == key.expr);
-                    places.push(known.unwrap_or_else(|| {
-                        exprs.push(key.expr.clone().alias(format!("{KEY}{}", exprs.len())));
+                    positions.push(known.unwrap_or_else(|| {
+                        exprs.push(key.expr.clone().alias(format!("{SORT_KEY_PREFIX}{}", exprs.len())));
                         exprs.len() - 1
                     }));
                 }
-                let plan = Projection::try_new(exprs, Arc::new(raised.plan))?;
+                let plan = Projection::try_new(exprs, Arc::new(pulled.plan))?;
                 let columns = plan.schema.columns();
-                let keys = raised.keys.into_iter().zip(places);
+                let keys = pulled.keys.into_iter().zip(positions);
                 let keys = keys.map(|(key, at)| SortExpr { expr: Expr::Column(columns[at].clone()), ..key }).collect();
-                Some(Raised { plan: LogicalPlan::Projection(plan), keys, ..raised })
+                Some(PulledUpSort { plan: LogicalPlan::Projection(plan), keys, ..pulled })
             }
             _ => None,
         })
     }
 
     /// Returns the plan with the sort on top, projected to the columns of `replaced`.
-    fn sorted(self, replaced: &LogicalPlan) -> Result<LogicalPlan> {
+    fn into_sorted(self, replaced: &LogicalPlan) -> Result<LogicalPlan> {
         let added = self.plan.schema().fields().len() > replaced.schema().fields().len();
         let sorted = LogicalPlan::Sort(Sort { expr: self.keys, input: Arc::new(self.plan), fetch: None });
         if !added {
@@ -157,12 +165,12 @@ impl Raised {
     }
 
     /// Rebuilds `window` over the plan, adding the sort keys to the functions that depend on input order.
-    fn windowed(self, window: Window) -> Result<LogicalPlan> {
+    fn into_window(self, window: Window) -> Result<LogicalPlan> {
         let names = window.schema.columns();
-        let told = window.window_expr.into_iter().map(|expr| {
+        let ordered_exprs = window.window_expr.into_iter().map(|expr| {
             expr.transform(|expr| {
                 Ok(match expr {
-                    expr if !follows_order(&expr) => Transformed::no(expr),
+                    expr if !window_uses_input_order(&expr) => Transformed::no(expr),
                     Expr::WindowFunction(mut call) => {
                         let frame = &call.params.window_frame;
                         if frame.units != WindowFrameUnits::Rows {
@@ -177,24 +185,24 @@ impl Raised {
             })
             .data()
         });
-        let told = told.collect::<Result<Vec<_>>>()?;
+        let ordered_exprs = ordered_exprs.collect::<Result<Vec<_>>>()?;
         let width = window.input.schema().fields().len();
-        let made = Window::try_new(told, Arc::new(self.plan))?;
-        let all = made.schema.columns();
+        let rebuilt = Window::try_new(ordered_exprs, Arc::new(self.plan))?;
+        let all = rebuilt.schema.columns();
         // The subquery's columns come first and the window functions last. Any added sort keys are in between.
         let functions = all.len() - (names.len() - width);
         let kept = all[..width].iter().chain(&all[functions..]).cloned().zip(names);
-        let columns = kept.map(|(made, name)| called(made, name)).collect::<Vec<_>>();
-        LogicalPlanBuilder::from(LogicalPlan::Window(made)).project(columns)?.build()
+        let columns = kept.map(|(rebuilt, name)| alias_as(rebuilt, name)).collect::<Vec<_>>();
+        LogicalPlanBuilder::from(LogicalPlan::Window(rebuilt)).project(columns)?.build()
     }
 
     /// Rebuilds `aggregate` over the plan, adding the sort keys to the order-sensitive functions.
-    fn aggregated(self, aggregate: Aggregate) -> Result<LogicalPlan> {
+    fn into_aggregate(self, aggregate: Aggregate) -> Result<LogicalPlan> {
         let names = aggregate.schema.columns();
-        let told = aggregate.aggr_expr.into_iter().map(|expr| {
+        let ordered_exprs = aggregate.aggr_expr.into_iter().map(|expr| {
             expr.transform(|expr| {
                 Ok(match expr {
-                    expr if !shows_order(&expr) => Transformed::no(expr),
+                    expr if !aggregate_uses_input_order(&expr) => Transformed::no(expr),
                     Expr::AggregateFunction(mut function) => {
                         function.params.order_by = self.keys.clone();
                         Transformed::yes(Expr::AggregateFunction(function))
@@ -204,22 +212,26 @@ impl Raised {
             })
             .data()
         });
-        let told = told.collect::<Result<Vec<_>>>()?;
-        let made = Aggregate::try_new(Arc::new(self.plan), aggregate.group_expr, told)?;
+        let ordered_exprs = ordered_exprs.collect::<Result<Vec<_>>>()?;
+        let rebuilt = Aggregate::try_new(Arc::new(self.plan), aggregate.group_expr, ordered_exprs)?;
         // ORDER BY is part of an aggregate's column name, so restore the original names.
-        let columns = made.schema.columns().into_iter().zip(names);
-        let columns = columns.map(|(made, name)| called(made, name)).collect::<Vec<_>>();
-        LogicalPlanBuilder::from(LogicalPlan::Aggregate(made)).project(columns)?.build()
+        let columns = rebuilt.schema.columns().into_iter().zip(names);
+        let columns = columns.map(|(rebuilt, name)| alias_as(rebuilt, name)).collect::<Vec<_>>();
+        LogicalPlanBuilder::from(LogicalPlan::Aggregate(rebuilt)).project(columns)?.build()
     }
 }
 
 /// Aliases a column to the name of the column that it replaces.
-fn called(made: Column, name: Column) -> Expr {
-    if made == name { Expr::Column(made) } else { Expr::Column(made).alias_qualified(name.relation, name.name) }
+fn alias_as(rebuilt: Column, name: Column) -> Expr {
+    if rebuilt == name {
+        Expr::Column(rebuilt)
+    } else {
+        Expr::Column(rebuilt).alias_qualified(name.relation, name.name)
+    }
 }
 
 /// Renames the columns in sort keys.
-fn renamed(keys: Vec<SortExpr>, name: impl Fn(&Column) -> Result<Column>) -> Result<Vec<SortExpr>> {
+fn rename_key_columns(keys: Vec<SortExpr>, name: impl Fn(&Column) -> Result<Column>) -> Result<Vec<SortExpr>> {
     let rename = |key: SortExpr| {
         let expr = key.expr.transform(|expr| {
             Ok(match expr {

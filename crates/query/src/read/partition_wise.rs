@@ -7,7 +7,7 @@
 //! Invariant: every fragment read on either side is in exactly one pair. No row is lost, joined twice, or reported as
 //! unmatched twice. This also holds for outer and semi joins.
 
-use super::join::{origin, partners};
+use super::join::{matching_fragment_pairs, origin};
 use super::localize::table_of;
 use super::table::AtollTable;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
@@ -23,10 +23,10 @@ const MAX_PAIRS: usize = 32;
 ///
 /// # Errors
 /// Fails only if the plan cannot be rebuilt.
-pub(crate) fn take_apart(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn split_joins(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     plan.transform_up(|node| match node {
-        LogicalPlan::Join(join) => match pairs(&join) {
-            Some(pairs) => one_by_one(&join, &pairs).map(Transformed::yes),
+        LogicalPlan::Join(join) => match fragment_pairs(&join) {
+            Some(pairs) => union_of_pairwise_joins(&join, &pairs).map(Transformed::yes),
             None => Ok(Transformed::no(LogicalPlan::Join(join))),
         },
         other => Ok(Transformed::no(other)),
@@ -34,7 +34,7 @@ pub(crate) fn take_apart(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> 
 }
 
 /// Returns the fragment pairs into which a join can be split, or `None` if splitting is impossible or not worthwhile.
-fn pairs(join: &Join) -> Option<Vec<(usize, usize)>> {
+fn fragment_pairs(join: &Join) -> Option<Vec<(usize, usize)>> {
     let (left, right) = (only_table(&join.left)?, only_table(&join.right)?);
     let (left, right) = (&left.bound.as_ref()?.fragments, &right.bound.as_ref()?.fragments);
     // A join cannot be split if a NULL on one side affects all rows of the other side, or if NULLs compare equal.
@@ -42,13 +42,13 @@ fn pairs(join: &Join) -> Option<Vec<(usize, usize)>> {
     if marks || join.null_aware || join.null_equality != NullEquality::NullEqualsNothing {
         return None;
     }
-    if left.len() < 2 || left.len() != right.len() || left.len() > MAX_PAIRS || asks(join) {
+    if left.len() < 2 || left.len() != right.len() || left.len() > MAX_PAIRS || join_has_subquery(join) {
         return None;
     }
     join.on.iter().find_map(|(l, r)| {
         let (Expr::Column(l), Expr::Column(r)) = (l, r) else { return None };
         let (l, r) = (origin(&join.left, l)?, origin(&join.right, r)?);
-        let all = partners(&l.table.table, &l.column, &r.table.table, &r.column)?;
+        let all = matching_fragment_pairs(&l.table.table, &l.column, &r.table.table, &r.column)?;
         let pairs: Vec<(usize, usize)> =
             all.into_iter().filter(|(l, r)| left.contains(l) && right.contains(r)).collect();
         let once = |side: &[usize], of: fn(&(usize, usize)) -> usize| {
@@ -70,9 +70,9 @@ fn only_table(plan: &LogicalPlan) -> Option<&AtollTable> {
 }
 
 /// Returns true if the join contains a subquery, which would be evaluated again for each pair.
-fn asks(join: &Join) -> bool {
+fn join_has_subquery(join: &Join) -> bool {
     let mut found = false;
-    let mut look = |node: &LogicalPlan| {
+    let mut visit = |node: &LogicalPlan| {
         node.apply_expressions(|e| {
             found |= e.exists(|e| {
                 Ok(matches!(
@@ -84,24 +84,24 @@ fn asks(join: &Join) -> bool {
         })
     };
     // The traversals cannot fail, because the closures never do.
-    let _ = join.left.apply(&mut look);
-    let _ = join.right.apply(&mut look);
+    let _ = join.left.apply(&mut visit);
+    let _ = join.right.apply(&mut visit);
     let filter = join.filter.iter().any(|e| e.exists(|e| Ok(matches!(e, Expr::ScalarSubquery(_)))).unwrap_or(true));
     found || filter
 }
 
-fn one_by_one(join: &Join, pairs: &[(usize, usize)]) -> Result<LogicalPlan> {
+fn union_of_pairwise_joins(join: &Join, pairs: &[(usize, usize)]) -> Result<LogicalPlan> {
     let joins = pairs.iter().map(|(left, right)| {
         let mut one = join.clone();
-        one.left = Arc::new(only_fragment(join.left.as_ref().clone(), *left)?);
-        one.right = Arc::new(only_fragment(join.right.as_ref().clone(), *right)?);
+        one.left = Arc::new(restrict_to_fragment(join.left.as_ref().clone(), *left)?);
+        one.right = Arc::new(restrict_to_fragment(join.right.as_ref().clone(), *right)?);
         Ok(Arc::new(LogicalPlan::Join(one)))
     });
     Ok(LogicalPlan::Union(Union { inputs: joins.collect::<Result<_>>()?, schema: join.schema.clone() }))
 }
 
 /// Restricts one side of the join to a single fragment.
-fn only_fragment(plan: LogicalPlan, at: usize) -> Result<LogicalPlan> {
+fn restrict_to_fragment(plan: LogicalPlan, at: usize) -> Result<LogicalPlan> {
     let plan = plan.transform_up(|node| {
         let LogicalPlan::TableScan(mut scan) = node else { return Ok(Transformed::no(node)) };
         let table = table_of(&scan).and_then(|table| Some((table, table.bound.clone()?)));

@@ -39,7 +39,7 @@ fn collect(table: &Table, expr: &Expr, out: &mut Domains) {
             }
         }
         _ => {
-            if let Some((column, domain)) = simple(table, expr) {
+            if let Some((column, domain)) = comparison_domain(table, expr) {
                 narrow(out, column, domain);
             }
         }
@@ -59,7 +59,7 @@ fn disjunction(table: &Table, expr: &Expr) -> Domains {
             .into_iter()
             .filter_map(|(c, a)| {
                 let (_, b) = other.iter().find(|(d, _)| *d == c)?;
-                Some((c, join(a, b.clone())?))
+                Some((c, union_domains(a, b.clone())?))
             })
             .collect();
     }
@@ -143,7 +143,7 @@ fn is_excluded(table: &Table, at: usize, column: ColumnId, excluded: &[Value]) -
 }
 
 /// Returns the domain for a single comparison of a column with constants.
-fn simple(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
+fn comparison_domain(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
     let found = |column: usize, domain| Some((table.columns[column].id, domain));
     let truth = |column: usize, value: bool| {
         (table.columns[column].ty == SqlType::Bool)
@@ -168,7 +168,7 @@ fn simple(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
             let column = column_of(table, &list.expr)?;
             let mut values: Vec<Value> = vec![];
             for item in &list.list {
-                match membership(&literal(item)?, &table.columns[column].ty)? {
+                match equal_value(&literal(item)?, &table.columns[column].ty)? {
                     Some(v) if !values.iter().any(|w| w.matches(&v)) => values.push(v),
                     _ => {}
                 }
@@ -186,7 +186,7 @@ fn simple(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
                 return found(column, Domain::Values(vec![])).filter(|_| op.returns_null_on_null());
             }
             if op == Operator::Eq {
-                return found(column, Domain::Values(membership(&scalar, ty)?.into_iter().collect()));
+                return found(column, Domain::Values(equal_value(&scalar, ty)?.into_iter().collect()));
             }
             let value = convert(&scalar, ty)?;
             let domain = match op {
@@ -236,7 +236,7 @@ fn literal(expr: &Expr) -> Option<ScalarValue> {
 /// Returns the value of type `ty` that equals the constant. `Some(None)` means that no value can equal it, and `None`
 /// means unknown.
 #[expect(clippy::option_option, reason = "unknown and impossible are different results")]
-pub(super) fn membership(scalar: &ScalarValue, ty: &SqlType) -> Option<Option<Value>> {
+pub(super) fn equal_value(scalar: &ScalarValue, ty: &SqlType) -> Option<Option<Value>> {
     if scalar.is_null() {
         return Some(None);
     }
@@ -291,15 +291,15 @@ pub(crate) fn convert(scalar: &ScalarValue, ty: &SqlType) -> Option<Value> {
 /// Intersects the column's current domain with `domain`.
 pub(crate) fn narrow(domains: &mut Domains, column: ColumnId, domain: Domain) {
     match domains.iter_mut().find(|(c, _)| *c == column) {
-        Some((_, known)) => {
-            let both = meet(known, &domain);
-            *known = both;
+        Some((_, current)) => {
+            let both = intersect_domains(current, &domain);
+            *current = both;
         }
         None => domains.push((column, domain)),
     }
 }
 
-fn meet(a: &Domain, b: &Domain) -> Domain {
+fn intersect_domains(a: &Domain, b: &Domain) -> Domain {
     match (a, b) {
         (Domain::Values(vs), other) | (other, Domain::Values(vs)) => {
             Domain::Values(vs.iter().filter(|v| other.contains(v)).cloned().collect())
@@ -325,7 +325,7 @@ fn tighter(a: &Bound<Value>, b: &Bound<Value>, wanted: Ordering) -> Bound<Value>
 }
 
 /// Returns a domain that contains both domains, or `None` if the column is then unconstrained.
-fn join(a: Domain, b: Domain) -> Option<Domain> {
+fn union_domains(a: Domain, b: Domain) -> Option<Domain> {
     match (a, b) {
         (Domain::Values(mut x), Domain::Values(y)) => {
             for v in y {
@@ -344,7 +344,7 @@ fn join(a: Domain, b: Domain) -> Option<Domain> {
                 if v.is_null() {
                     return None;
                 }
-                hull = join(hull, Domain::Range(Bound::Included(v.clone()), Bound::Included(v)))?;
+                hull = union_domains(hull, Domain::Range(Bound::Included(v.clone()), Bound::Included(v)))?;
             }
             Some(hull)
         }

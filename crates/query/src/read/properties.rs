@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 /// The properties of an input that do not hold for its parent's output.
 #[derive(Clone, Copy, Debug)]
-enum Lost {
+enum HiddenProperties {
     Order,
     Everything,
 }
@@ -38,17 +38,17 @@ enum Lost {
 /// The rule that hides invalid input properties. It must run directly after join selection, before any rule that uses
 /// the properties.
 #[derive(Debug)]
-pub(super) struct LoseProperties;
+pub(super) struct HideInputProperties;
 
-impl PhysicalOptimizerRule for LoseProperties {
+impl PhysicalOptimizerRule for HideInputProperties {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         plan.transform_up(|node| {
-            let lost = lost(&node);
-            if lost.iter().all(Option::is_none) {
+            let hidden = properties_to_hide(&node);
+            if hidden.iter().all(Option::is_none) {
                 return Ok(Transformed::no(node));
             }
-            let inputs = node.children().into_iter().zip(lost).map(|(input, lost)| match lost {
-                Some(lost) => Arc::new(InputExec::new(input.clone(), lost)),
+            let inputs = node.children().into_iter().zip(hidden).map(|(input, hidden)| match hidden {
+                Some(hidden) => Arc::new(InputExec::new(input.clone(), hidden)),
                 None => input.clone(),
             });
             let inputs = inputs.collect();
@@ -67,39 +67,39 @@ impl PhysicalOptimizerRule for LoseProperties {
 }
 
 /// Returns the properties to hide for each input of a node.
-fn lost(node: &Arc<dyn ExecutionPlan>) -> Vec<Option<Lost>> {
+fn properties_to_hide(node: &Arc<dyn ExecutionPlan>) -> Vec<Option<HiddenProperties>> {
     let join = node.downcast_ref::<HashJoinExec>().map(HashJoinExec::join_type);
     if let Some(join) = join.or_else(|| node.downcast_ref::<NestedLoopJoinExec>().map(NestedLoopJoinExec::join_type)) {
         return match join {
-            JoinType::Inner => vec![Some(Lost::Order), None],
-            JoinType::Left => vec![None, Some(Lost::Everything)],
-            JoinType::Right => vec![Some(Lost::Everything), None],
-            JoinType::Full => vec![Some(Lost::Everything); 2],
+            JoinType::Inner => vec![Some(HiddenProperties::Order), None],
+            JoinType::Left => vec![None, Some(HiddenProperties::Everything)],
+            JoinType::Right => vec![Some(HiddenProperties::Everything), None],
+            JoinType::Full => vec![Some(HiddenProperties::Everything); 2],
             // The other join types return rows of only one input.
             _ => vec![],
         };
     }
     let sets = node.downcast_ref::<AggregateExec>().is_some_and(|a| a.group_expr().has_grouping_set());
-    if sets { vec![Some(Lost::Everything)] } else { vec![] }
+    if sets { vec![Some(HiddenProperties::Everything)] } else { vec![] }
 }
 
 /// A pass-through node that hides some properties of its input.
 #[derive(Clone, Debug)]
 pub(super) struct InputExec {
     input: Arc<dyn ExecutionPlan>,
-    lost: Lost,
+    hidden: HiddenProperties,
     properties: Arc<PlanProperties>,
 }
 
 impl InputExec {
-    fn new(input: Arc<dyn ExecutionPlan>, lost: Lost) -> InputExec {
-        let mut known = input.properties().eq_properties.clone();
-        match lost {
-            Lost::Order => known.clear_orderings(),
-            Lost::Everything => known = EquivalenceProperties::new(input.schema()),
+    fn new(input: Arc<dyn ExecutionPlan>, hidden: HiddenProperties) -> InputExec {
+        let mut equivalence = input.properties().eq_properties.clone();
+        match hidden {
+            HiddenProperties::Order => equivalence.clear_orderings(),
+            HiddenProperties::Everything => equivalence = EquivalenceProperties::new(input.schema()),
         }
-        let properties = PlanProperties::clone(input.properties()).with_eq_properties(known);
-        InputExec { input, lost, properties: Arc::new(properties) }
+        let properties = PlanProperties::clone(input.properties()).with_eq_properties(equivalence);
+        InputExec { input, hidden, properties: Arc::new(properties) }
     }
 
     pub(super) fn input(&self) -> &Arc<dyn ExecutionPlan> {
@@ -137,7 +137,7 @@ impl ExecutionPlan for InputExec {
 
     fn with_new_children(self: Arc<Self>, inputs: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
         let inputs =
-            inputs.into_iter().map(|input| Arc::new(InputExec::new(input, self.lost)) as Arc<dyn ExecutionPlan>);
+            inputs.into_iter().map(|input| Arc::new(InputExec::new(input, self.hidden)) as Arc<dyn ExecutionPlan>);
         inputs.last().ok_or_else(|| datafusion::common::internal_datafusion_err!("InputExec requires an input plan"))
     }
 
@@ -170,7 +170,7 @@ impl ExecutionPlan for InputExec {
 
     fn try_swapping_with_projection(&self, projection: &ProjectionExec) -> Result<Option<Arc<dyn ExecutionPlan>>> {
         let input = self.input.try_swapping_with_projection(projection)?;
-        Ok(input.map(|input| Arc::new(InputExec::new(input, self.lost)) as Arc<dyn ExecutionPlan>))
+        Ok(input.map(|input| Arc::new(InputExec::new(input, self.hidden)) as Arc<dyn ExecutionPlan>))
     }
 
     fn gather_filters_for_pushdown(

@@ -14,7 +14,7 @@
 //! qualifiers, has already pushed down the query's predicates. This module only pushes the dynamic filters that joins
 //! and top-k build at run time.
 
-use super::properties::LoseProperties;
+use super::properties::HideInputProperties;
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::config::ConfigOptions;
@@ -31,11 +31,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 /// Returns DataFusion's physical rules, with filter and projection pushdown replaced by the safe variants and
-/// `LoseProperties` added.
+/// `HideInputProperties` added.
 pub(super) fn rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let post = FilterPushdown::new_post_optimization();
     let (before, after) = (FilterPushdown::new().name().to_owned(), post.name().to_owned());
-    let safe: Arc<dyn PhysicalOptimizerRule + Send + Sync> = Arc::new(NamedPushdown(post));
+    let safe: Arc<dyn PhysicalOptimizerRule + Send + Sync> = Arc::new(SafeFilterPushdown(post));
     let mut rules = PhysicalOptimizer::new().rules;
     // Fragment scans accept no predicates in the first of the two passes, so remove it.
     rules.retain(|rule| rule.name() != before || rule.name() == after);
@@ -44,29 +44,29 @@ pub(super) fn rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     }
     let projections = ProjectionPushdown::new();
     for rule in rules.iter_mut().filter(|r| r.name() == projections.name()) {
-        *rule = Arc::new(UnfoldedPushdown(ProjectionPushdown::new()));
+        *rule = Arc::new(SafeProjectionPushdown(ProjectionPushdown::new()));
     }
     let sides = JoinSelection::new();
     let chosen = rules.iter().position(|r| r.name() == sides.name()).map_or(0, |at| at + 1);
-    rules.insert(chosen, Arc::new(LoseProperties));
+    rules.insert(chosen, Arc::new(HideInputProperties));
     rules
 }
 
 /// A marker for plans that read many rows. For small plans, projection pushdown costs more than it saves.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ReadsMuch;
+pub(super) struct LargeReadMarker;
 
-crate::carried::carried!(ReadsMuch, "atoll_reads_much");
+crate::config_extension::impl_config_extension!(LargeReadMarker, "atoll_reads_much");
 
 #[derive(Debug)]
-struct UnfoldedPushdown(ProjectionPushdown);
+struct SafeProjectionPushdown(ProjectionPushdown);
 
-impl PhysicalOptimizerRule for UnfoldedPushdown {
+impl PhysicalOptimizerRule for SafeProjectionPushdown {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        if config.extensions.get::<ReadsMuch>().is_none() {
+        if config.extensions.get::<LargeReadMarker>().is_none() {
             return Ok(plan);
         }
-        self.0.optimize(plan.transform_up(unfolded)?.data, config)
+        self.0.optimize(plan.transform_up(extract_projection)?.data, config)
     }
 
     fn name(&self) -> &str {
@@ -79,7 +79,7 @@ impl PhysicalOptimizerRule for UnfoldedPushdown {
 }
 
 /// Moves a filter's embedded projection into a separate node above it.
-fn unfolded(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+fn extract_projection(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let Some(filter) = plan.downcast_ref::<FilterExec>() else { return Ok(Transformed::no(plan)) };
     let Some(projection) = filter.projection() else { return Ok(Transformed::no(plan)) };
     let columns = ProjectionExprs::from_indices(projection, &filter.input().schema());
@@ -88,11 +88,11 @@ fn unfolded(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn Executio
 }
 
 #[derive(Debug)]
-struct NamedPushdown(FilterPushdown);
+struct SafeFilterPushdown(FilterPushdown);
 
-impl NamedPushdown {
+impl SafeFilterPushdown {
     fn push(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        if plan.children().into_iter().all(unambiguous) {
+        if plan.children().into_iter().all(has_unique_column_names) {
             return self.0.optimize(plan, config);
         }
         let children = plan.children().into_iter().map(|child| self.push(child.clone(), config));
@@ -102,13 +102,13 @@ impl NamedPushdown {
 }
 
 /// Returns true if no node in this subtree has duplicate output column names.
-fn unambiguous(plan: &Arc<dyn ExecutionPlan>) -> bool {
+fn has_unique_column_names(plan: &Arc<dyn ExecutionPlan>) -> bool {
     let schema = plan.schema();
     let mut names = HashSet::with_capacity(schema.fields().len());
-    schema.fields().iter().all(|f| names.insert(f.name())) && plan.children().into_iter().all(unambiguous)
+    schema.fields().iter().all(|f| names.insert(f.name())) && plan.children().into_iter().all(has_unique_column_names)
 }
 
-impl PhysicalOptimizerRule for NamedPushdown {
+impl PhysicalOptimizerRule for SafeFilterPushdown {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         self.push(plan, config)
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a relation's columns are those that the planner would find, as both ask the same schemas.
 
-use super::catalog::of_state;
+use super::catalog::catalog_from_state;
 use super::error::map_error;
 use crate::pg;
 use crate::pg::rewrite::scopes::{self, Known, Relations};
@@ -17,7 +17,7 @@ use datafusion::sql::sqlparser::ast::{ObjectName, Statement};
 /// # Errors
 /// Those of [`pg::rewrite`].
 pub(crate) async fn rewritten(state: &SessionState, statement: Statement) -> Result<Statement> {
-    let catalog = of_state(state)?;
+    let catalog = catalog_from_state(state)?;
     let relations = if scopes::concerns(&statement) { Some(of_statement(state, &statement).await?) } else { None };
     pg::rewrite(statement, &catalog, relations.as_ref())
 }

@@ -92,19 +92,19 @@ impl ScalarUDFImpl for OrNull {
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
-        args.first().cloned().ok_or_else(missing)
+        args.first().cloned().ok_or_else(missing_argument)
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs<'_>) -> Result<FieldRef> {
-        let field = args.arg_fields.first().ok_or_else(missing)?;
+        let field = args.arg_fields.first().ok_or_else(missing_argument)?;
         Ok(Arc::new(field.as_ref().clone().with_nullable(true)))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        args.args.into_iter().next().ok_or_else(missing)
+        args.args.into_iter().next().ok_or_else(missing_argument)
     }
 }
 
-fn missing() -> datafusion::error::DataFusionError {
+fn missing_argument() -> datafusion::error::DataFusionError {
     external(Error::internal("function atoll_or_null requires an argument"))
 }

@@ -4,7 +4,7 @@
 //! (or reverse order), up to `limit`. Rows rejected by a dynamic filter are omitted, which is safe because the operator
 //! that built the filter would discard them anyway. All returned rows are counted as shipped from the fragment's site.
 
-use super::access::Access;
+use super::access::AccessPath;
 use super::error::external;
 use super::lookup;
 use super::predicate::Domains;
@@ -60,7 +60,7 @@ impl Reader {
     fn scan(&self, at: usize, part: &ScanPart, request: ScanRequest) -> atoll_model::Result<BatchStream> {
         match self {
             Reader::Transaction(txn) => txn.scan(&part.fragment, request).map(|(_, batches)| batches),
-            Reader::Branch(branch, copies) => branch.scan(&copies[at], request),
+            Reader::Branch(branch, replicas) => branch.scan(&replicas[at], request),
         }
     }
 }
@@ -75,13 +75,13 @@ pub(crate) struct FragmentScanExec {
     distinct: Arc<[Option<u64>]>,
     /// The column domains derived from the query's predicates.
     domains: Arc<Domains>,
-    access: Access,
+    access: AccessPath,
     reverse: bool,
     limit: Option<usize>,
     batch_size: usize,
     filters: Vec<Arc<dyn PhysicalExpr>>,
     /// The access path chosen for dynamic filter lookups, once one has been used.
-    looked_up: Arc<OnceLock<Access>>,
+    lookup_path: Arc<OnceLock<AccessPath>>,
     metrics: ExecutionPlanMetricsSet,
     properties: Arc<PlanProperties>,
 }
@@ -99,7 +99,7 @@ impl FragmentScanExec {
         parts: Arc<[ScanPart]>,
         columns: Vec<usize>,
         schema: SchemaRef,
-        access: Access,
+        access: AccessPath,
         limit: Option<usize>,
         batch_size: usize,
     ) -> Self {
@@ -115,7 +115,7 @@ impl FragmentScanExec {
             limit,
             batch_size,
             filters: vec![],
-            looked_up: Arc::default(),
+            lookup_path: Arc::default(),
             metrics: ExecutionPlanMetricsSet::new(),
             properties,
         }
@@ -159,7 +159,7 @@ impl FragmentScanExec {
         self.path_of(&self.access)
     }
 
-    fn path_of(&self, access: &Access) -> Option<String> {
+    fn path_of(&self, access: &AccessPath) -> Option<String> {
         let table = &self.parts[0].fragment.table;
         let bounded = access
             .ranges
@@ -179,7 +179,7 @@ impl FragmentScanExec {
     }
 
     /// Scans a partition using the planned access path.
-    fn whole(&self, partition: usize) -> Result<BoxStream<'static, Result<RecordBatch>>> {
+    fn scan_planned(&self, partition: usize) -> Result<BoxStream<'static, Result<RecordBatch>>> {
         let part = &self.parts[partition];
         let forward = self.access.ranges.iter();
         let ranges: Vec<_> = if self.reverse { forward.rev().collect() } else { forward.collect() };
@@ -192,15 +192,16 @@ impl FragmentScanExec {
     }
 
     /// Looks up the rows that the dynamic filters select if there are few. Otherwise uses the planned access path.
-    async fn narrowed(&self, partition: usize) -> Result<BoxStream<'static, Result<RecordBatch>>> {
+    async fn scan_with_lookup(&self, partition: usize) -> Result<BoxStream<'static, Result<RecordBatch>>> {
         let part = &self.parts[partition];
         let (table, rows) = (&part.fragment.table, part.statistics.rows);
-        let access = lookup::access(table, &self.columns, &self.domains, &self.access, &self.filters, rows);
-        let Some(access) = access else { return self.whole(partition) };
-        let scan = |range| self.reader.scan(partition, part, self.request(access.index, range, Some(lookup::TOO_MANY)));
+        let access = lookup::choose_access_path(table, &self.columns, &self.domains, &self.access, &self.filters, rows);
+        let Some(access) = access else { return self.scan_planned(partition) };
+        let scan =
+            |range| self.reader.scan(partition, part, self.request(access.index, range, Some(lookup::TOO_MANY_ROWS)));
         let found = lookup::fetch(access.ranges.clone(), scan, rows, self.properties.output_ordering()).await?;
-        let Some(found) = found else { return self.whole(partition) };
-        self.looked_up.get_or_init(|| access);
+        let Some(found) = found else { return self.scan_planned(partition) };
+        self.lookup_path.get_or_init(|| access);
         Ok(stream::iter(found.into_iter().map(Ok)).boxed())
     }
 
@@ -214,7 +215,7 @@ impl FragmentScanExec {
         let all = self.parts[0].fragment.table.columns.len().max(1);
         // Scale by the fraction of columns that are read.
         let mut bytes = bytes * self.columns.len() / all;
-        if self.access.equal > 0 {
+        if self.access.equality_columns > 0 {
             // With an equality on a leading column, assume few rows for each value.
             let guess = self.access.ranges.len() * (rows / 100).max(1);
             bytes = bytes.checked_div(rows).unwrap_or(0) * guess.min(rows);
@@ -245,7 +246,7 @@ fn properties(
     parts: &[ScanPart],
     columns: &[usize],
     schema: SchemaRef,
-    access: &Access,
+    access: &AccessPath,
     reverse: bool,
 ) -> Arc<PlanProperties> {
     let table = &parts[0].fragment.table;
@@ -295,9 +296,9 @@ impl DisplayAs for FragmentScanExec {
             write!(f, ", limit={limit}")?;
         }
         if !self.filters.is_empty() {
-            write!(f, ", semijoin=[{}]", super::sites::shown(&self.filters))?;
+            write!(f, ", semijoin=[{}]", super::sites::format_filters(&self.filters))?;
         }
-        if let Some(path) = self.looked_up.get().and_then(|access| self.path_of(access)) {
+        if let Some(path) = self.lookup_path.get().and_then(|access| self.path_of(access)) {
             write!(f, ", looked up by {path}")?;
         }
         Ok(())
@@ -333,21 +334,21 @@ impl ExecutionPlan for FragmentScanExec {
         let bytes = MetricBuilder::new(&self.metrics).counter("shipped_bytes", partition);
         let schema = self.schema();
         let all = if self.filters.is_empty() {
-            self.whole(partition)?
+            self.scan_planned(partition)?
         } else {
             // Start the scan on the first poll, when the join has already read its build side.
             let scan = self.clone();
-            stream::once(async move { scan.narrowed(partition).await }).try_flatten().boxed()
+            stream::once(async move { scan.scan_with_lookup(partition).await }).try_flatten().boxed()
         };
         let (filters, out_schema) = (self.filters.clone(), schema.clone());
-        let mut left = self.limit.unwrap_or(usize::MAX);
+        let mut remaining = self.limit.unwrap_or(usize::MAX);
         let stream = all
             .and_then(move |batch| {
-                let result = keep(&batch, &out_schema, &filters).map(|mut batch| {
-                    if batch.num_rows() > left {
-                        batch = batch.slice(0, left);
+                let result = apply_filters(&batch, &out_schema, &filters).map(|mut batch| {
+                    if batch.num_rows() > remaining {
+                        batch = batch.slice(0, remaining);
                     }
-                    left -= batch.num_rows();
+                    remaining -= batch.num_rows();
                     rows.add(batch.num_rows());
                     bytes.add(batch.get_array_memory_size());
                     batch
@@ -404,7 +405,7 @@ impl ExecutionPlan for FragmentScanExec {
 }
 
 /// Applies the plan's schema and the dynamic filters to a batch.
-fn keep(batch: &RecordBatch, schema: &SchemaRef, filters: &[Arc<dyn PhysicalExpr>]) -> Result<RecordBatch> {
+fn apply_filters(batch: &RecordBatch, schema: &SchemaRef, filters: &[Arc<dyn PhysicalExpr>]) -> Result<RecordBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
     let mut batch = RecordBatch::try_new_with_options(schema.clone(), batch.columns().to_vec(), &options)
         .map_err(|e| DataFusionError::ArrowError(Box::new(e), None))?;

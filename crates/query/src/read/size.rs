@@ -2,34 +2,34 @@
 //!
 //! Invariant: a wrong estimate affects only performance.
 
-use super::access::Access;
+use super::access::AccessPath;
 use super::localize::table_of;
 use super::predicate;
-use super::sites::rows_asked;
+use super::sites::site_query_rows;
 use crate::pg::catalogs::is_system;
 use atoll_model::Table;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{LogicalPlan, TableScan};
 
 /// Row count up to which one task is as fast as several, given the cost of starting tasks and exchanging data.
-const LITTLE: u64 = 1 << 16;
+const MAX_SINGLE_TASK_ROWS: u64 = 1 << 16;
 /// One index value is assumed to match one in this many rows, because indexed columns are usually selective.
-const SHARE_OF_A_VALUE: u64 = 1000;
+const ASSUMED_DISTINCT_VALUES: u64 = 1000;
 
 /// Returns true if a localized plan reads few rows.
-pub(super) fn reads_little(plan: &LogicalPlan) -> bool {
-    let mut left = LITTLE;
+pub(super) fn reads_few_rows(plan: &LogicalPlan) -> bool {
+    let mut remaining = MAX_SINGLE_TASK_ROWS;
     let walked = plan.apply_with_subqueries(|node| {
         let rows = match node {
-            LogicalPlan::TableScan(scan) => rows(scan),
+            LogicalPlan::TableScan(scan) => estimate_scan_rows(scan),
             // A join without equality conditions compares all pairs of rows.
             LogicalPlan::Join(join) if join.on.is_empty() => None,
             LogicalPlan::RecursiveQuery(_) | LogicalPlan::Unnest(_) | LogicalPlan::Extension(_) => None,
             _ => Some(0),
         };
-        Ok(match rows.and_then(|rows| left.checked_sub(rows)) {
+        Ok(match rows.and_then(|rows| remaining.checked_sub(rows)) {
             Some(rest) => {
-                left = rest;
+                remaining = rest;
                 TreeNodeRecursion::Continue
             }
             None => TreeNodeRecursion::Stop,
@@ -39,26 +39,26 @@ pub(super) fn reads_little(plan: &LogicalPlan) -> bool {
 }
 
 /// Estimates the rows that a scan reads. Returns `None` if unknown.
-fn rows(scan: &TableScan) -> Option<u64> {
+fn estimate_scan_rows(scan: &TableScan) -> Option<u64> {
     if is_system(scan) {
         return Some(0);
     }
-    let Some(table) = table_of(scan) else { return rows_asked(scan) };
+    let Some(table) = table_of(scan) else { return site_query_rows(scan) };
     let bound = table.bound.as_ref()?;
     let of = |at: &usize| bound.cluster.sites().statistics(&table.table, table.table.fragments[*at].id).rows;
-    Some(rows_found(&table.table, scan, bound.fragments.iter().map(of).sum()))
+    Some(estimate_filtered_rows(&table.table, scan, bound.fragments.iter().map(of).sum()))
 }
 
 /// Estimates the rows that a scan reads from a table with `rows` rows.
-pub(super) fn rows_found(table: &Table, scan: &TableScan, rows: u64) -> u64 {
-    rows_along(&Access::choose(table, &predicate::domains(table, &scan.filters), rows), rows)
+pub(super) fn estimate_filtered_rows(table: &Table, scan: &TableScan, rows: u64) -> u64 {
+    estimate_access_rows(&AccessPath::choose(table, &predicate::domains(table, &scan.filters), rows), rows)
 }
 
 /// Estimates the rows that an access path selects out of `rows`.
-pub(super) fn rows_along(access: &Access, rows: u64) -> u64 {
-    match access.equal {
+pub(super) fn estimate_access_rows(access: &AccessPath, rows: u64) -> u64 {
+    match access.equality_columns {
         0 => rows,
         _ if access.unique => access.ranges.len() as u64,
-        _ => rows.min(access.ranges.len() as u64 * (rows / SHARE_OF_A_VALUE).max(1)),
+        _ => rows.min(access.ranges.len() as u64 * (rows / ASSUMED_DISTINCT_VALUES).max(1)),
     }
 }

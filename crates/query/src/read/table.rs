@@ -4,7 +4,7 @@
 //! transactions. Localization replaces them with bound tables, which have a transaction and the fragments that remain
 //! after reduction. An unbound table cannot be scanned.
 
-use super::access::Access;
+use super::access::AccessPath;
 use super::error::external;
 use super::predicate;
 use super::scan::{FragmentScanExec, Reader, ScanPart};
@@ -30,7 +30,7 @@ pub(crate) struct Binding {
     /// Positions of the fragments to read.
     pub(crate) fragments: Vec<usize>,
     /// The site at which all fragments are read, if it accepts queries.
-    pub(crate) at: Option<SiteId>,
+    pub(crate) site: Option<SiteId>,
 }
 
 /// A table, or one of its declared fragments.
@@ -77,9 +77,9 @@ impl AtollTable {
     }
 
     /// Returns the positions of the fragments to read (at least one) and the site that can run queries over them.
-    pub(crate) fn copies(&self) -> Option<(&[usize], SiteId)> {
+    pub(crate) fn site_fragments(&self) -> Option<(&[usize], SiteId)> {
         let binding = self.bound.as_ref()?;
-        Some((binding.fragments.as_slice(), binding.at?)).filter(|(fragments, _)| !fragments.is_empty())
+        Some((binding.fragments.as_slice(), binding.site?)).filter(|(fragments, _)| !fragments.is_empty())
     }
 
     /// Returns the positions of all fragments that the name refers to.
@@ -90,8 +90,8 @@ impl AtollTable {
     /// Returns the fragments that can contain rows satisfying the predicates.
     pub(crate) fn reduce(&self, filters: &[Expr]) -> Vec<usize> {
         let mut kept = predicate::reduce(&self.table, filters);
-        if let Some(meant) = &self.fragments {
-            kept.retain(|at| meant.contains(at));
+        if let Some(selected) = &self.fragments {
+            kept.retain(|at| selected.contains(at));
         }
         kept
     }
@@ -129,7 +129,7 @@ impl TableProvider for AtollTable {
             fragments.iter().map(|at| cluster.sites().statistics(&self.table, self.table.fragments[*at].id)).collect();
         let rows = statistics.iter().map(|s| s.rows).max().unwrap_or(0);
         let domains = predicate::domains(&self.table, filters);
-        let access = Access::choose(&self.table, &domains, rows);
+        let access = AccessPath::choose(&self.table, &domains, rows);
         if fragments.is_empty() || access.ranges.is_empty() {
             return Ok(Arc::new(EmptyExec::new(schema)));
         }
@@ -143,7 +143,7 @@ impl TableProvider for AtollTable {
             })
             .collect();
         let batch_size = state.config_options().execution.batch_size.get();
-        let distinct = columns.iter().map(|at| self.distinct(*at, txn, cluster, fragments)).collect();
+        let distinct = columns.iter().map(|at| self.max_distinct_values(*at, txn, cluster, fragments)).collect();
         let scan =
             FragmentScanExec::new(Reader::Transaction(txn.clone()), parts, columns, schema, access, limit, batch_size);
         Ok(Arc::new(scan.with_distinct(distinct).with_domains(domains)))
@@ -153,7 +153,7 @@ impl TableProvider for AtollTable {
 impl AtollTable {
     /// Returns an upper bound on the distinct values of a foreign key column: the parent's row count. This lets the
     /// planner see that a join on the column keeps all rows. Returns `None` if there is no such foreign key.
-    fn distinct(
+    fn max_distinct_values(
         &self,
         column: usize,
         txn: &Arc<dyn Transaction>,
@@ -166,15 +166,16 @@ impl AtollTable {
         let parent = catalog.tables.get(&key.parent)?;
         // Count only the parent fragments that are colocated with these. For any other parent, or a fully replicated
         // one, count all fragments.
-        let beside: Vec<FragmentId> = fragments
+        let colocated: Vec<FragmentId> = fragments
             .iter()
             .filter_map(|at| match self.table.fragments[*at].bounds {
-                FragmentBounds::Derived(beside) => Some(beside),
+                FragmentBounds::Derived(colocated) => Some(colocated),
                 _ => None,
             })
-            .filter(|beside| parent.fragments.iter().any(|f| f.id == *beside))
+            .filter(|colocated| parent.fragments.iter().any(|f| f.id == *colocated))
             .collect();
-        let of_parent = parent.fragments.iter().map(|f| f.id).filter(|id| beside.is_empty() || beside.contains(id));
+        let of_parent =
+            parent.fragments.iter().map(|f| f.id).filter(|id| colocated.is_empty() || colocated.contains(id));
         Some(of_parent.map(|id| cluster.sites().statistics(parent, id).rows).sum())
     }
 }

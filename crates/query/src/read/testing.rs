@@ -5,11 +5,12 @@ use atoll_macros::dyn_async;
 use atoll_model::leaderless::Clock;
 use atoll_model::{
     Catalog, CatalogCommand, Column, ColumnId, Error, ForeignKey, Fragment, FragmentBounds, FragmentId, Fragmentation,
-    Index, IndexId, NamedObject, Place, ReadBalance, ReferentialAction, RelationId, Replication, Result, Row, Site,
-    SiteEngine, SiteId, SqlType, Table, Timestamp, Value,
+    Index, IndexId, NamedObject, ReadBalance, ReferentialAction, RelationId, Replication, Result, Row, RowPlacement,
+    Site, SiteEngine, SiteId, SqlType, Table, Timestamp, Value,
 };
 use atoll_ports::cluster::{
-    AdvisoryLocks, ClusterViews, DataDirectory, Maintenance, NodeInfo, SequenceAllocator, SiteInfo, Use, Version,
+    AdvisoryLocks, ClusterViews, DataDirectory, FragmentVersion, Maintenance, NodeInfo, ReplicaAccess,
+    SequenceAllocator, SiteInfo,
 };
 use atoll_ports::cluster::{Cluster, FragmentRef, TableLock, Transaction};
 use atoll_ports::leaderless::SessionClock;
@@ -28,7 +29,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// A builder for a test table.
-pub(super) struct Define {
+pub(super) struct TableBuilder {
     name: String,
     columns: Vec<(String, SqlType)>,
     fragmentation: Fragmentation,
@@ -37,10 +38,10 @@ pub(super) struct Define {
     foreign_keys: Vec<ForeignKey>,
 }
 
-impl Define {
+impl TableBuilder {
     /// Starts a table definition. The first column is the primary key.
     pub(super) fn new(name: &str, columns: &[(&str, SqlType)]) -> Self {
-        Define {
+        TableBuilder {
             name: name.into(),
             columns: columns.iter().map(|(n, t)| ((*n).to_owned(), t.clone())).collect(),
             fragmentation: Fragmentation::None,
@@ -56,7 +57,7 @@ impl Define {
         self
     }
     /// Adds a foreign key to another table's primary key.
-    pub(super) fn refers(mut self, at: usize, parent: RelationId) -> Self {
+    pub(super) fn foreign_key(mut self, at: usize, parent: RelationId) -> Self {
         self.foreign_keys.push(ForeignKey {
             name: format!("{}_{at}_fkey", self.name),
             columns: vec![column(at)],
@@ -84,14 +85,14 @@ pub(super) fn column(n: usize) -> ColumnId {
 
 /// An in-memory implementation of `Cluster`.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(super) struct MemoryCluster {
     catalog: Option<Arc<Catalog>>,
     rows: HashMap<FragmentId, Vec<Row>>,
 }
 
-impl Memory {
+impl MemoryCluster {
     /// Adds a table and its rows. Parent tables must be added before their children.
-    pub(super) fn add(&mut self, define: Define, rows: Vec<Row>) -> RelationId {
+    pub(super) fn add(&mut self, builder: TableBuilder, rows: Vec<Row>) -> RelationId {
         let mut catalog = self.catalog.take().map_or_else(Catalog::initial, |c| c.as_ref().clone());
         for (id, name) in [(1, "one"), (2, "two"), (3, "three")] {
             let site =
@@ -100,7 +101,7 @@ impl Memory {
         }
         let id = RelationId(catalog.next_id);
         catalog.next_id += 100;
-        let columns = define.columns.iter().enumerate().map(|(n, (name, ty))| Column {
+        let columns = builder.columns.iter().enumerate().map(|(n, (name, ty))| Column {
             id: column(n),
             name: name.clone(),
             ty: ty.clone(),
@@ -110,7 +111,7 @@ impl Memory {
             generated: None,
             hidden: false,
         });
-        let fragments = define.bounds.iter().enumerate().map(|(n, (name, bounds, sites))| Fragment {
+        let fragments = builder.bounds.iter().enumerate().map(|(n, (name, bounds, sites))| Fragment {
             id: FragmentId(id.0 + 1 + n as u32),
             name: name.clone(),
             bounds: bounds.clone(),
@@ -122,27 +123,27 @@ impl Memory {
         });
         let table = Table {
             id,
-            name: define.name.clone(),
+            name: builder.name.clone(),
             columns: columns.collect(),
             next_column: 100,
             next_index: 100,
             key: vec![column(0)],
-            primary_key: Some(format!("{}_pkey", define.name)),
-            indexes: define
+            primary_key: Some(format!("{}_pkey", builder.name)),
+            indexes: builder
                 .indexes
                 .iter()
                 .enumerate()
                 .map(|(n, cs)| Index {
                     id: IndexId(n as u16 + 1),
-                    name: format!("{}_index_{n}", define.name),
+                    name: format!("{}_index_{n}", builder.name),
                     columns: cs.iter().map(|c| column(*c)).collect(),
                     unique: false,
                     constraint: false,
                 })
                 .collect(),
             checks: vec![],
-            foreign_keys: define.foreign_keys.clone(),
-            fragmentation: define.fragmentation,
+            foreign_keys: builder.foreign_keys.clone(),
+            fragmentation: builder.fragmentation,
             fragments: fragments.collect(),
             replication: Replication::All,
             read_balance: ReadBalance::RoundRobin,
@@ -151,9 +152,9 @@ impl Memory {
         };
         for row in rows {
             let at = match table.place(&row) {
-                Place::Fragment(at) => at,
-                Place::WithParent => self.with_parent(&catalog, &table, &row),
-                Place::Nowhere => panic!("no fragment for {row:?}"),
+                RowPlacement::Fragment(at) => at,
+                RowPlacement::WithParent => self.derived_fragment_position(&catalog, &table, &row),
+                RowPlacement::Nowhere => panic!("no fragment for {row:?}"),
             };
             self.rows.entry(table.fragments[at].id).or_default().push(row);
         }
@@ -161,7 +162,7 @@ impl Memory {
             let rows = self.rows.entry(fragment.id).or_default();
             rows.sort_by(|a, b| a[0].compare(&b[0]).unwrap());
         }
-        catalog.names.insert(define.name, NamedObject::Table(id));
+        catalog.names.insert(builder.name, NamedObject::Table(id));
         for fragment in &table.fragments {
             catalog.names.insert(fragment.name.clone(), NamedObject::Fragment(id));
         }
@@ -170,7 +171,7 @@ impl Memory {
         id
     }
 
-    fn with_parent(&self, catalog: &Catalog, table: &Table, row: &[Value]) -> usize {
+    fn derived_fragment_position(&self, catalog: &Catalog, table: &Table, row: &[Value]) -> usize {
         let Fragmentation::Derived { parent, column, parent_column, .. } = &table.fragmentation else { panic!() };
         let parent = &catalog.tables[parent];
         let (c, p) = (table.position(*column).unwrap(), parent.position(*parent_column).unwrap());
@@ -204,14 +205,14 @@ fn in_range(key: &[Value], range: &KeyRange) -> bool {
     lower && upper
 }
 
-impl Cluster for Memory {
+impl Cluster for MemoryCluster {
     fn catalog(&self) -> Arc<Catalog> {
         self.catalog.clone().unwrap()
     }
     fn begin(&self, _: BranchOptions) -> Arc<dyn Transaction> {
-        Arc::new(Reader { catalog: self.catalog(), rows: self.rows.clone() })
+        Arc::new(ReadOnlyTransaction { catalog: self.catalog(), rows: self.rows.clone() })
     }
-    fn leads(&self) -> bool {
+    fn is_cluster_coordinator(&self) -> bool {
         true
     }
     fn term(&self) -> u64 {
@@ -223,7 +224,7 @@ impl Cluster for Memory {
     fn data_directory(&self) -> Option<DataDirectory> {
         None
     }
-    fn is_everywhere(&self, _: FragmentId, _: &Clock) -> bool {
+    fn is_fully_replicated(&self, _: FragmentId, _: &Clock) -> bool {
         true
     }
     fn sites(&self) -> Arc<dyn SiteInfo> {
@@ -255,7 +256,7 @@ impl SiteInfo for RowCounts {
         let rows = self.0[&fragment];
         FragmentStatistics { rows, bytes: rows * 32, modifications: 1 }
     }
-    fn answers_queries(&self, _: SiteId) -> bool {
+    fn supports_query_pushdown(&self, _: SiteId) -> bool {
         false
     }
     fn statement(&self, _: SiteId, _: &SiteQuery) -> Result<String> {
@@ -269,13 +270,13 @@ impl SiteInfo for RowCounts {
     }
 }
 
-struct Reader {
+struct ReadOnlyTransaction {
     catalog: Arc<Catalog>,
     rows: HashMap<FragmentId, Vec<Row>>,
 }
 
 #[dyn_async]
-impl Transaction for Reader {
+impl Transaction for ReadOnlyTransaction {
     fn id(&self) -> u64 {
         1
     }
@@ -353,19 +354,19 @@ impl Transaction for Reader {
     async fn write(&self, _: &Arc<Table>, _: Vec<RowChange>) -> Result<()> {
         Err(Error::unsupported("writes"))
     }
-    fn reads_once(&self) {}
-    fn belongs_to(&self, _: &Arc<SessionClock>, _: Option<&str>) {}
-    fn take_uses(&self) -> Vec<Use> {
+    fn set_single_read(&self) {}
+    fn attach_session(&self, _: &Arc<SessionClock>, _: Option<&str>) {}
+    fn take_replica_accesses(&self) -> Vec<ReplicaAccess> {
         vec![]
     }
-    fn note_reads(&self) {}
-    fn noted_reads(&self) -> Vec<FragmentRef> {
+    fn start_recording_reads(&self) {}
+    fn recorded_reads(&self) -> Vec<FragmentRef> {
         vec![]
     }
-    async fn versions(&self, _: &[FragmentRef]) -> Result<Option<Vec<Version>>> {
+    async fn versions(&self, _: &[FragmentRef]) -> Result<Option<Vec<FragmentVersion>>> {
         Ok(None)
     }
-    fn lost_copy(&self) -> Option<SiteId> {
+    fn failed_replica_site(&self) -> Option<SiteId> {
         None
     }
     async fn update_row(&self, _: &FragmentRef, _: &[Value], _: &[(usize, SiteExpr)]) -> Result<Option<bool>> {
@@ -380,7 +381,7 @@ impl Transaction for Reader {
     fn take_outgoing(&self) -> Option<(Arc<Table>, Vec<Row>)> {
         None
     }
-    async fn get_alone(&self, fragment: &FragmentRef, key: &[Value], _: &[usize]) -> Result<Option<Row>> {
+    async fn get_single_row(&self, fragment: &FragmentRef, key: &[Value], _: &[usize]) -> Result<Option<Row>> {
         self.get(fragment, key).await
     }
     fn savepoint(&self) -> u64 {

@@ -1,7 +1,7 @@
 //! Runs the same queries over different fragmentations of the same rows. Checks that the results are equal, and checks
 //! the EXPLAIN output.
 
-use super::testing::{Define, Memory, column, hash};
+use super::testing::{MemoryCluster, TableBuilder, column, hash};
 use super::{Engine, ExplainOptions, Workspace, WorkspaceOptions, map_error};
 use crate::rows;
 use atoll_model::{ErrorKind, FragmentBounds, Fragmentation, RangeBound, Result, Row, SqlType, Value};
@@ -27,7 +27,7 @@ fn text(s: &str) -> Value {
 
 const REGIONS: [&str; 4] = ["Beijing", "Hong Kong", "Lima", "Oslo"];
 
-fn memory(layout: Layout) -> Memory {
+fn memory(layout: Layout) -> MemoryCluster {
     let users: Vec<Row> = (0..40)
         .map(|i| {
             let region = if i % 10 == 9 { Value::Null } else { text(REGIONS[i % 4]) };
@@ -42,13 +42,13 @@ fn memory(layout: Layout) -> Memory {
         .collect();
     let articles: Vec<Row> =
         (0..25).map(|i| vec![Value::Int8(i as i64), text(if i % 3 == 0 { "science" } else { "technology" })]).collect();
-    let mut m = Memory::default();
-    let u = Define::new(
+    let mut m = MemoryCluster::default();
+    let u = TableBuilder::new(
         "users",
         &[("uid", SqlType::Int8), ("name", SqlType::Text), ("region", SqlType::Text), ("age", SqlType::Int4)],
     )
     .index(&[3]);
-    let r = Define::new(
+    let r = TableBuilder::new(
         "reads",
         &[("rid", SqlType::Int8), ("uid", SqlType::Int8), ("aid", SqlType::Int8), ("secs", SqlType::Int4)],
     )
@@ -82,29 +82,29 @@ fn memory(layout: Layout) -> Memory {
             let count = if layout == Layout::List { 4 } else { 2 };
             let bounds = (0..count).map(|n| FragmentBounds::Derived(m.id("users", n))).collect();
             let by = Fragmentation::Derived { parent, column: column(1), parent_column: column(0), direct: false };
-            r.fragments(by, bounds).refers(1, parent)
+            r.fragments(by, bounds).foreign_key(1, parent)
         }
     };
     m.add(r, reads);
-    m.add(Define::new("articles", &[("aid", SqlType::Int8), ("category", SqlType::Text)]), articles);
+    m.add(TableBuilder::new("articles", &[("aid", SqlType::Int8), ("category", SqlType::Text)]), articles);
     m
 }
 
-struct World {
+struct Fixture {
     engine: Engine,
     cluster: Arc<dyn Cluster>,
     state: SessionState,
 }
 
-fn world(layout: Layout) -> World {
+fn new_fixture(layout: Layout) -> Fixture {
     let cluster: Arc<dyn Cluster> = Arc::new(memory(layout));
     let workspace = Workspace::new(WorkspaceOptions { parallelism: 2, ..WorkspaceOptions::default() }).unwrap();
     let engine = Engine::new(cluster.clone(), workspace);
     let state = engine.session_state(&cluster.catalog(), false, &crate::privileges::Identity::of("atoll")).unwrap();
-    World { engine, cluster, state }
+    Fixture { engine, cluster, state }
 }
 
-impl World {
+impl Fixture {
     async fn plan(&self, sql: &str) -> Result<LogicalPlan> {
         let ast = super::rewritten(&self.state, crate::pg::parse_one(sql)?).await?;
         self.state.statement_to_plan(Statement::Statement(Box::new(ast))).await.map_err(map_error)
@@ -195,10 +195,10 @@ fn sorted(mut rows: Vec<Row>) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn answers_do_not_depend_on_fragmentation() {
-    let one = world(Layout::One);
+async fn results_do_not_depend_on_fragmentation() {
+    let one = new_fixture(Layout::One);
     for layout in [Layout::Hash, Layout::List, Layout::Range] {
-        let other = world(layout);
+        let other = new_fixture(layout);
         for sql in QUERIES {
             let expected = sorted(one.query(sql).await.unwrap_or_else(|e| panic!("{sql}: {e}")));
             let got = sorted(other.query(sql).await.unwrap_or_else(|e| panic!("{layout:?} {sql}: {e}")));
@@ -213,8 +213,8 @@ async fn answers_do_not_depend_on_fragmentation() {
 }
 
 #[tokio::test]
-async fn known_answers() {
-    let one = world(Layout::List);
+async fn returns_expected_results() {
+    let one = new_fixture(Layout::List);
     assert_eq!(one.query("SELECT name FROM users WHERE uid = 7").await.unwrap(), vec![vec![text("user07")]]);
     assert_eq!(
         one.query("SELECT count(*) FROM users WHERE region = 'Lima'").await.unwrap(),
@@ -223,13 +223,13 @@ async fn known_answers() {
     assert_eq!(one.query("SELECT count(*) FROM users_0").await.unwrap(), vec![vec![Value::Int8(10)]]);
 }
 
-async fn header(world: &World, sql: &str) -> Vec<String> {
-    world.explain(sql, false).await.into_iter().filter(|l| l.starts_with("Fragments")).collect()
+async fn header(fixture: &Fixture, sql: &str) -> Vec<String> {
+    fixture.explain(sql, false).await.into_iter().filter(|l| l.starts_with("Fragments")).collect()
 }
 
 #[tokio::test]
-async fn reduction() {
-    let list = world(Layout::List);
+async fn prunes_fragments() {
+    let list = new_fixture(Layout::List);
     let cases = [
         ("SELECT * FROM users WHERE region = 'Beijing'", "1 of 4 (users_0)"),
         ("SELECT * FROM users WHERE region IN ('Beijing', 'Oslo')", "2 of 4 (users_0, users_2)"),
@@ -247,17 +247,17 @@ async fn reduction() {
     let outer =
         header(&list, "SELECT * FROM reads r LEFT JOIN users u ON u.uid = r.uid AND u.region = 'Hong Kong'").await;
     assert!(outer.iter().any(|l| l.contains("reads r: 4 of 4")), "{outer:?}");
-    let hashed = world(Layout::Hash);
+    let hashed = new_fixture(Layout::Hash);
     assert!(header(&hashed, "SELECT * FROM users WHERE uid = 7").await[0].contains("1 of 3"));
     let both = header(&hashed, "SELECT * FROM users u JOIN reads r ON u.uid = r.uid WHERE u.uid = 7").await;
     assert!(both.iter().all(|l| l.contains("1 of 3")), "{both:?}");
-    let range = world(Layout::Range);
+    let range = new_fixture(Layout::Range);
     assert!(header(&range, "SELECT * FROM users WHERE uid < 10").await[0].contains("1 of 2"));
 }
 
 /// Returns the number of hash joins in the plan, and the build input of the first one.
-async fn joins(world: &World, sql: &str) -> (usize, String) {
-    let lines = world.explain(sql, false).await;
+async fn joins(fixture: &Fixture, sql: &str) -> (usize, String) {
+    let lines = fixture.explain(sql, false).await;
     let joins: Vec<usize> = (0..lines.len()).filter(|at| lines[*at].contains("HashJoinExec")).collect();
     let built = joins.first().and_then(|at| {
         lines[at + 1..]
@@ -269,7 +269,7 @@ async fn joins(world: &World, sql: &str) -> (usize, String) {
 
 #[tokio::test]
 async fn co_located_joins_run_fragment_by_fragment() {
-    let list = world(Layout::List);
+    let list = new_fixture(Layout::List);
     let cases = [
         ("SELECT * FROM users u JOIN reads r ON u.uid = r.uid", 4),
         ("SELECT * FROM users u LEFT JOIN reads r ON u.uid = r.uid", 4),
@@ -286,21 +286,21 @@ async fn co_located_joins_run_fragment_by_fragment() {
     for (sql, expected) in cases {
         assert_eq!(joins(&list, sql).await.0, expected, "{sql}\n{}", list.explain(sql, false).await.join("\n"));
     }
-    assert_eq!(joins(&world(Layout::Hash), "SELECT * FROM users u JOIN reads r ON u.uid = r.uid").await.0, 3);
+    assert_eq!(joins(&new_fixture(Layout::Hash), "SELECT * FROM users u JOIN reads r ON u.uid = r.uid").await.0, 3);
 }
 
 /// The foreign key shows that the join with `users` keeps all of `reads`, so the small `articles` table is the build
 /// side.
 #[tokio::test]
-async fn the_smaller_side_is_held() {
+async fn smaller_side_builds_hash_table() {
     let sql = "SELECT * FROM reads r JOIN users u ON u.uid = r.uid JOIN articles a ON a.aid = r.aid";
-    let (_, built) = joins(&world(Layout::List), sql).await;
+    let (_, built) = joins(&new_fixture(Layout::List), sql).await;
     assert!(built.contains("articles"), "{built}");
 }
 
 #[tokio::test]
-async fn errors_have_their_states() {
-    let one = world(Layout::One);
+async fn errors_have_expected_sqlstates() {
+    let one = new_fixture(Layout::One);
     let cases = [
         ("SELECT nix FROM users", ErrorKind::UndefinedColumn),
         ("SELECT nam FROM users", ErrorKind::UndefinedColumn),

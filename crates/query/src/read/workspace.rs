@@ -10,9 +10,9 @@ use super::equality::EqualByKey;
 use super::error::map_error;
 use super::guards::GuardedBranches;
 use super::overflow::CheckedArithmetic;
-use super::pushdown::ReadsMuch;
-use super::sites::{SEMIJOIN_BYTES, SEMIJOIN_VALUES};
-use super::size::reads_little;
+use super::pushdown::LargeReadMarker;
+use super::sites::{MAX_SEMIJOIN_BYTES, MAX_SEMIJOIN_VALUES};
+use super::size::reads_few_rows;
 use crate::pg;
 use atoll_model::Result;
 use atoll_ports::session::BatchStream;
@@ -33,8 +33,8 @@ use std::sync::Arc;
 
 /// A plan with a LIMIT of at most this many rows uses smaller batches. Filters and joins fill a whole batch before
 /// emitting it, and rows read beyond the limit are wasted.
-const FEW_ROWS: usize = 256;
-const BATCH_FOR_FEW: usize = 1024;
+const SMALL_LIMIT_ROWS: usize = 256;
+const SMALL_LIMIT_BATCH_SIZE: usize = 1024;
 
 /// Resource limits for query execution.
 #[derive(Clone, Debug)]
@@ -117,8 +117,8 @@ impl Workspace {
         // DataFusion 55 considers `x IS TRUE` nullable in only one of the two schemas that this check compares.
         settings.execution.skip_physical_aggregate_schema_check = true;
         // Limit the build-side values that a join passes to its probe side.
-        settings.optimizer.hash_join_inlist_pushdown_max_distinct_values = SEMIJOIN_VALUES;
-        settings.optimizer.hash_join_inlist_pushdown_max_size = SEMIJOIN_BYTES;
+        settings.optimizer.hash_join_inlist_pushdown_max_distinct_values = MAX_SEMIJOIN_VALUES;
+        settings.optimizer.hash_join_inlist_pushdown_max_size = MAX_SEMIJOIN_BYTES;
         let mut template = SessionStateBuilder::new_with_default_features()
             .with_config(config)
             .with_runtime_env(runtime.clone())
@@ -148,17 +148,21 @@ impl Workspace {
     ///
     /// # Errors
     /// `NotSupported` if DataFusion cannot execute the plan.
-    pub(super) async fn physical(&self, state: &SessionState, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
-        let spread;
-        let state = if reads_little(plan) {
+    pub(super) async fn create_physical_plan(
+        &self,
+        state: &SessionState,
+        plan: &LogicalPlan,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let parallel_state;
+        let state = if reads_few_rows(plan) {
             state
         } else {
             let mut state = state.clone();
             let options = state.config_mut().options_mut();
             options.execution.target_partitions = self.parallelism;
-            options.extensions.insert(ReadsMuch);
-            spread = state;
-            &spread
+            options.extensions.insert(LargeReadMarker);
+            parallel_state = state;
+            &parallel_state
         };
         let hidden = super::connectives::hide_order(plan).map_err(map_error)?;
         let plan = hidden.as_ref().unwrap_or(plan);
@@ -184,8 +188,8 @@ impl Workspace {
     /// Returns errors from sites.
     pub(super) fn start(&self, state: &SessionState, plan: Arc<dyn ExecutionPlan>) -> Result<(SchemaRef, BatchStream)> {
         let mut config = state.config().clone();
-        if rows_wanted(&plan).is_some_and(|rows| rows <= FEW_ROWS) {
-            config = config.with_batch_size(BATCH_FOR_FEW);
+        if plan_limit(&plan).is_some_and(|rows| rows <= SMALL_LIMIT_ROWS) {
+            config = config.with_batch_size(SMALL_LIMIT_BATCH_SIZE);
         }
         // Functions are already resolved, so the context needs no function registry.
         let context = TaskContext::new(
@@ -204,7 +208,7 @@ impl Workspace {
 }
 
 /// Returns the plan's LIMIT, if it has one.
-fn rows_wanted(plan: &Arc<dyn ExecutionPlan>) -> Option<usize> {
-    let below = || plan.downcast_ref::<ProjectionExec>().and_then(|projection| rows_wanted(projection.input()));
+fn plan_limit(plan: &Arc<dyn ExecutionPlan>) -> Option<usize> {
+    let below = || plan.downcast_ref::<ProjectionExec>().and_then(|projection| plan_limit(projection.input()));
     plan.fetch().or_else(below)
 }

@@ -1,16 +1,16 @@
 //! The session state that functions such as `now()` and `current_setting(…)` can access.
 
 use super::activity::Sessions;
-use super::advisory::Advisory;
+use super::advisory::AdvisoryLocks;
 use super::context::SequenceValues;
-use super::engine::Shared;
-use super::listed::{self, Statements};
+use super::engine::EngineShared;
 use super::locate::locate;
+use super::session_views::{self, NamedStatements};
 use super::settings::{self, Settings};
-use super::tallies::Tallies;
+use super::statement_stats::StatementStats;
 use super::{StatementTotals, Totals};
 use crate::pg::{AdvisoryCall, SessionAccess};
-use crate::privileges::{self, Footing, Identity};
+use crate::privileges::{self, AuthorizationContext, Identity};
 use atoll_model::{
     Error, ErrorKind, FragmentId, Privileges, RelationId, Result, Row, Securable, Sequence, SiteId, Table,
 };
@@ -28,55 +28,55 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 pub(crate) type PendingSettings = Arc<Mutex<Vec<(String, String, bool)>>>;
 
 /// One statement's view of its session.
-pub(crate) struct Access {
-    pub(super) who: Identity,
+pub(crate) struct SessionView {
+    pub(super) identity: Identity,
     pub(super) process_id: i32,
     /// The transaction's start time, in microseconds since the Unix epoch.
-    pub(super) began: i64,
+    pub(super) transaction_start: i64,
     pub(super) txn: Arc<dyn Transaction>,
     pub(super) cluster: Arc<dyn Cluster>,
     pub(super) settings: Arc<Settings>,
     pub(super) clock: Arc<atoll_ports::leaderless::SessionClock>,
     pub(super) pending: PendingSettings,
     pub(super) sequences: Arc<Mutex<SequenceValues>>,
-    pub(super) advisory: Arc<Advisory>,
+    pub(super) advisory: Arc<AdvisoryLocks>,
     /// The number of savepoints in the transaction.
     pub(super) savepoints: usize,
-    pub(super) named: Statements,
-    pub(super) sent: Statements,
+    pub(super) sql_prepared: NamedStatements,
+    pub(super) protocol_prepared: NamedStatements,
     /// Rows of `pg_cursors`.
     pub(super) cursors: Vec<Row>,
     pub(super) sessions: Sessions,
-    pub(super) tallies: Arc<Tallies>,
-    pub(super) engine: Arc<Shared>,
+    pub(super) tallies: Arc<StatementStats>,
+    pub(super) engine: Arc<EngineShared>,
 }
 
-impl fmt::Debug for Access {
+impl fmt::Debug for SessionView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Access").field("process_id", &self.process_id).finish_non_exhaustive()
     }
 }
 
-impl Access {
-    fn footing(&self) -> Footing {
-        Footing::of(self.txn.catalog(), self.cluster.catalog())
+impl SessionView {
+    fn authorization_context(&self) -> AuthorizationContext {
+        AuthorizationContext::new(self.txn.catalog(), self.cluster.catalog())
     }
 
     /// Returns a setting's effective value, which the session clock or the transaction's mode can override.
-    fn in_force(&self, name: &str, value: &str) -> String {
-        let told = super::leaderless::shown(name, &self.clock, &*self.cluster);
-        told.unwrap_or_else(|| settings::mode(&self.txn.options(), name).unwrap_or(value).to_owned())
+    fn effective_setting(&self, name: &str, value: &str) -> String {
+        let special = super::leaderless::clock_setting(name, &self.clock, &*self.cluster);
+        special.unwrap_or_else(|| settings::mode(&self.txn.options(), name).unwrap_or(value).to_owned())
     }
 
     /// Returns true if the current role may view and cancel the statements of `user`.
-    fn oversees(&self, user: &str) -> bool {
-        let footing = self.footing();
-        let (catalog, role) = (footing.in_force(), &*self.who.current_user);
-        catalog.is_administrator(role) || catalog.acts_for(role, user)
+    fn can_monitor(&self, user: &str) -> bool {
+        let auth = self.authorization_context();
+        let (catalog, role) = (auth.current(), &*self.identity.current_user);
+        catalog.is_administrator(role) || catalog.has_privileges_of_role(role, user)
     }
 
-    fn may_use(&self, sequence: &Sequence, any_of: Privileges) -> Result<()> {
-        privileges::may_use_sequence(&self.footing(), &self.who.current_user, sequence, any_of)
+    fn check_sequence_privilege(&self, sequence: &Sequence, any_of: Privileges) -> Result<()> {
+        privileges::may_use_sequence(&self.authorization_context(), &self.identity.current_user, sequence, any_of)
     }
 }
 
@@ -85,7 +85,7 @@ impl Access {
 /// # Errors
 /// `SerializationFailure` on a thread that must not block. This happens if a statement was classified as brief, but a
 /// schema change has made it call such a function.
-fn wait<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
+fn block_on_in_function<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
     if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
         return Err(Error::new(ErrorKind::SerializationFailure, "table definition was changed concurrently")
             .hint("Retry the transaction."));
@@ -93,7 +93,7 @@ fn wait<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::task::block_in_place(|| futures::executor::block_on(future))
 }
 
-impl SessionAccess for Access {
+impl SessionAccess for SessionView {
     fn process_id(&self) -> i32 {
         self.process_id
     }
@@ -103,14 +103,14 @@ impl SessionAccess for Access {
     }
 
     fn transaction_start(&self) -> i64 {
-        self.began
+        self.transaction_start
     }
 
     fn setting(&self, name: &str) -> Option<String> {
         if let Some((_, value, _)) = self.pending.lock().iter().rev().find(|(n, ..)| n == name) {
             return Some(value.clone());
         }
-        self.settings.get(name).ok().map(|value| self.in_force(name, value))
+        self.settings.get(name).ok().map(|value| self.effective_setting(name, value))
     }
 
     fn set_setting(&self, name: &str, value: &str, local: bool) -> Result<String> {
@@ -124,17 +124,19 @@ impl SessionAccess for Access {
     }
 
     fn settings(&self) -> Vec<(&'static str, String)> {
-        self.settings.all().map(|(name, value)| (name, self.in_force(name, value))).collect()
+        self.settings.all().map(|(name, value)| (name, self.effective_setting(name, value))).collect()
     }
 
     fn may_select(&self, table: RelationId) -> bool {
-        let footing = self.footing();
-        let held = footing.in_force().privileges_of(&self.who.current_user, Securable::Relation(table));
-        held.contain(Privileges::SELECT)
+        let auth = self.authorization_context();
+        let held = auth.current().privileges_of(&self.identity.current_user, Securable::Relation(table));
+        held.contains(Privileges::SELECT)
     }
 
     fn prepared_statements(&self) -> Vec<Row> {
-        listed::statements(&self.named, true).chain(listed::statements(&self.sent, false)).collect()
+        session_views::statements(&self.sql_prepared, true)
+            .chain(session_views::statements(&self.protocol_prepared, false))
+            .collect()
     }
 
     fn cursors(&self) -> Vec<Row> {
@@ -142,11 +144,11 @@ impl SessionAccess for Access {
     }
 
     fn sessions(&self) -> Vec<Row> {
-        self.sessions.rows(|user| self.oversees(user))
+        self.sessions.rows(|user| self.can_monitor(user))
     }
 
     fn cancel(&self, process_id: i32) -> Result<bool> {
-        match self.sessions.cancel(process_id, |user| self.oversees(user)) {
+        match self.sessions.cancel(process_id, |user| self.can_monitor(user)) {
             Some(false) => Err(Error::new(
                 ErrorKind::InsufficientPrivilege,
                 "must be a member of the role whose query is being canceled",
@@ -156,23 +158,23 @@ impl SessionAccess for Access {
     }
 
     fn statements(&self) -> Vec<StatementTotals> {
-        self.tallies.statements(|user| self.oversees(user))
+        self.tallies.statements(|user| self.can_monitor(user))
     }
 
     fn history(&self) -> Vec<Row> {
         self.tallies.history.rows()
     }
 
-    fn requests_to(&self, endpoint: RelationId) -> Totals {
-        self.tallies.of_endpoint(endpoint)
+    fn endpoint_stats(&self, endpoint: RelationId) -> Totals {
+        self.tallies.endpoint_totals(endpoint)
     }
 
-    fn uses_of(&self, fragment: FragmentId, site: SiteId) -> [u64; 2] {
-        self.tallies.of_copy(fragment, site)
+    fn replica_usage(&self, fragment: FragmentId, site: SiteId) -> [u64; 2] {
+        self.tallies.replica_totals(fragment, site)
     }
 
-    fn cached_answers(&self) -> Vec<Row> {
-        self.engine.cache.answers(|user| self.oversees(user))
+    fn cached_results(&self) -> Vec<Row> {
+        self.engine.cache.entries(|user| self.can_monitor(user))
     }
 
     fn locate(&self, name: &str, key: &[&str]) -> Result<Option<String>> {
@@ -183,32 +185,41 @@ impl SessionAccess for Access {
         // The result reveals whether the row exists, so SELECT is required.
         privileges::may_read(
             &format!("SELECT 1 FROM {}", crate::ddl::quoted(name)),
-            &self.footing(),
-            &self.who.current_user,
+            &self.authorization_context(),
+            &self.identity.current_user,
         )?;
-        Ok(wait(locate(&*self.txn, table, key, &self.who.zone))?.map(|at| table.fragments[at].name.clone()))
+        Ok(block_on_in_function(locate(&*self.txn, table, key, &self.identity.zone))?
+            .map(|at| table.fragments[at].name.clone()))
     }
 
-    fn forget_statements(&self) -> Result<()> {
-        privileges::administrator(self.footing().in_force(), &self.who.current_user, "reset statistics")?;
+    fn reset_statement_stats(&self) -> Result<()> {
+        privileges::check_administrator(
+            self.authorization_context().current(),
+            &self.identity.current_user,
+            "reset statistics",
+        )?;
         self.tallies.clear();
         Ok(())
     }
 
     fn cache(&self) -> Row {
-        self.engine.cache.row()
+        self.engine.cache.stats_row()
     }
 
     fn clear_cache(&self) -> Result<()> {
-        privileges::administrator(self.footing().in_force(), &self.who.current_user, "clear the cache")?;
+        privileges::check_administrator(
+            self.authorization_context().current(),
+            &self.identity.current_user,
+            "clear the cache",
+        )?;
         self.engine.cache.clear();
         Ok(())
     }
 
-    fn trouble_of(&self, table: RelationId) -> Option<String> {
-        let footing = self.footing();
-        let owner = footing.in_force().owner_of(table);
-        self.engine.jobs.trouble(table).filter(|_| self.oversees(owner))
+    fn job_error(&self, table: RelationId) -> Option<String> {
+        let auth = self.authorization_context();
+        let owner = auth.current().owner_of(table);
+        self.engine.jobs.last_error(table).filter(|_| self.can_monitor(owner))
     }
 
     fn fragment_bytes(&self, table: &Table, fragment: FragmentId) -> u64 {
@@ -216,8 +227,8 @@ impl SessionAccess for Access {
     }
 
     fn next_value(&self, sequence: &Sequence) -> Result<i64> {
-        self.may_use(sequence, Privileges::USAGE.and(Privileges::UPDATE))?;
-        let value = wait(self.cluster.sequences().next_values(sequence.id, 1))?;
+        self.check_sequence_privilege(sequence, Privileges::USAGE.union(Privileges::UPDATE))?;
+        let value = block_on_in_function(self.cluster.sequences().next_values(sequence.id, 1))?;
         let mut last = self.sequences.lock();
         last.by_sequence.insert(sequence.id, value);
         last.last = Some(value);
@@ -225,7 +236,7 @@ impl SessionAccess for Access {
     }
 
     fn current_value(&self, sequence: &Sequence) -> Result<i64> {
-        self.may_use(sequence, Privileges::USAGE.and(Privileges::SELECT))?;
+        self.check_sequence_privilege(sequence, Privileges::USAGE.union(Privileges::SELECT))?;
         self.sequences.lock().by_sequence.get(&sequence.id).copied().ok_or_else(|| {
             Error::new(
                 ErrorKind::NotInPrerequisiteState,
@@ -242,8 +253,8 @@ impl SessionAccess for Access {
     }
 
     fn set_value(&self, sequence: &Sequence, value: i64, called: bool) -> Result<()> {
-        self.may_use(sequence, Privileges::UPDATE)?;
-        wait(self.cluster.sequences().set_sequence(sequence.id, value, called))?;
+        self.check_sequence_privilege(sequence, Privileges::UPDATE)?;
+        block_on_in_function(self.cluster.sequences().set_sequence(sequence.id, value, called))?;
         if called {
             self.sequences.lock().by_sequence.insert(sequence.id, value);
         }
@@ -251,8 +262,12 @@ impl SessionAccess for Access {
     }
 
     fn resolve_transaction(&self, name: &str, commit: bool) -> Result<u64> {
-        privileges::administrator(self.footing().in_force(), &self.who.current_user, "resolve transactions")?;
-        wait(self.cluster.maintenance().resolve(name, commit))
+        privileges::check_administrator(
+            self.authorization_context().current(),
+            &self.identity.current_user,
+            "resolve transactions",
+        )?;
+        block_on_in_function(self.cluster.maintenance().resolve(name, commit))
     }
 
     fn advisory(&self, call: AdvisoryCall) -> BoxFuture<'_, Result<bool>> {

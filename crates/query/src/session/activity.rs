@@ -13,20 +13,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The active sessions, by process ID.
 #[derive(Clone, Default)]
-pub(crate) struct Sessions(Arc<Mutex<HashMap<i32, Arc<Known>>>>);
+pub(crate) struct Sessions(Arc<Mutex<HashMap<i32, Arc<SessionEntry>>>>);
 
 /// The registry entry of one session.
-struct Known {
+struct SessionEntry {
     process_id: i32,
     user: Arc<str>,
     began: i64,
     canceller: Arc<Canceller>,
-    doing: Mutex<Doing>,
+    activity: Mutex<Activity>,
     /// The ID of the current or most recent transaction.
     transaction: AtomicU64,
 }
 
-struct Doing {
+struct Activity {
     state: &'static str,
     /// The current or most recent statement.
     query: Arc<str>,
@@ -38,22 +38,22 @@ struct Doing {
 }
 
 /// A session's handle to its registry entry. Dropping it removes the entry.
-pub(super) struct Listed {
+pub(super) struct ActivityHandle {
     sessions: Sessions,
-    known: Arc<Known>,
+    entry: Arc<SessionEntry>,
 }
 
 impl Sessions {
     /// Registers a session.
-    pub(super) fn enter(
+    pub(super) fn register(
         &self,
         process_id: i32,
         user: &str,
         settings: &Arc<Settings>,
         canceller: &Arc<Canceller>,
-    ) -> Listed {
+    ) -> ActivityHandle {
         let now = clock::now();
-        let doing = Doing {
+        let activity = Activity {
             state: "idle",
             query: "".into(),
             settings: settings.clone(),
@@ -61,48 +61,55 @@ impl Sessions {
             changed: now,
             transaction_began: None,
         };
-        let (user, canceller, doing) = (user.into(), canceller.clone(), Mutex::new(doing));
-        let known = Arc::new(Known { process_id, user, began: now, canceller, doing, transaction: AtomicU64::new(0) });
-        self.0.lock().insert(process_id, known.clone());
-        Listed { sessions: self.clone(), known }
+        let (user, canceller, activity) = (user.into(), canceller.clone(), Mutex::new(activity));
+        let entry = Arc::new(SessionEntry {
+            process_id,
+            user,
+            began: now,
+            canceller,
+            activity,
+            transaction: AtomicU64::new(0),
+        });
+        self.0.lock().insert(process_id, entry.clone());
+        ActivityHandle { sessions: self.clone(), entry }
     }
 
     /// Cancels a session's current statement if `is_allowed` accepts its user. Returns whether it was allowed, or
     /// `None` if there is no such session.
-    pub(super) fn cancel(&self, process_id: i32, may: impl Fn(&str) -> bool) -> Option<bool> {
-        let known = self.0.lock().get(&process_id).cloned()?;
-        let allowed = may(&known.user);
+    pub(super) fn cancel(&self, process_id: i32, is_allowed: impl Fn(&str) -> bool) -> Option<bool> {
+        let entry = self.0.lock().get(&process_id).cloned()?;
+        let allowed = is_allowed(&entry.user);
         if allowed {
-            known.canceller.cancel();
+            entry.canceller.cancel();
         }
         Some(allowed)
     }
 
     /// Returns one row per session: process ID, user, application, times, state, transaction and statement. State and
     /// statement are hidden unless `is_allowed` accepts the session's user.
-    pub(super) fn rows(&self, may: impl Fn(&str) -> bool) -> Vec<Row> {
-        let mut all: Vec<Arc<Known>> = self.0.lock().values().cloned().collect();
-        all.sort_by_key(|known| known.process_id);
+    pub(super) fn rows(&self, is_allowed: impl Fn(&str) -> bool) -> Vec<Row> {
+        let mut all: Vec<Arc<SessionEntry>> = self.0.lock().values().cloned().collect();
+        all.sort_by_key(|entry| entry.process_id);
         let time = |at: Option<i64>| at.map_or(Value::Null, Value::TimestampTz);
-        let row = |known: Arc<Known>| {
-            let doing = known.doing.lock();
-            let (state, query) = if may(&known.user) {
-                (Value::Text(doing.state.to_owned()), doing.query.to_string())
+        let row = |entry: Arc<SessionEntry>| {
+            let activity = entry.activity.lock();
+            let (state, query) = if is_allowed(&entry.user) {
+                (Value::Text(activity.state.to_owned()), activity.query.to_string())
             } else {
                 (Value::Null, "<insufficient privilege>".to_owned())
             };
             vec![
-                Value::Int4(known.process_id),
-                Value::Text(known.user.to_string()),
-                Value::Text(doing.settings.get("application_name").unwrap_or_default().to_owned()),
-                Value::TimestampTz(known.began),
-                time(doing.transaction_began),
-                time(doing.query_began),
-                Value::TimestampTz(doing.changed),
+                Value::Int4(entry.process_id),
+                Value::Text(entry.user.to_string()),
+                Value::Text(activity.settings.get("application_name").unwrap_or_default().to_owned()),
+                Value::TimestampTz(entry.began),
+                time(activity.transaction_began),
+                time(activity.query_began),
+                Value::TimestampTz(activity.changed),
                 state,
-                doing
+                activity
                     .transaction_began
-                    .map_or(Value::Null, |_| crate::rows::number(known.transaction.load(Ordering::Relaxed))),
+                    .map_or(Value::Null, |_| crate::rows::number(entry.transaction.load(Ordering::Relaxed))),
                 Value::Text(query),
             ]
         };
@@ -110,45 +117,46 @@ impl Sessions {
     }
 }
 
-impl Listed {
+impl ActivityHandle {
     /// Records the session's current transaction.
-    pub(super) fn is_in(&self, transaction: u64) {
-        self.known.transaction.store(transaction, Ordering::Relaxed);
+    pub(super) fn set_transaction(&self, transaction: u64) {
+        self.entry.transaction.store(transaction, Ordering::Relaxed);
     }
 
     /// Records that a statement has started.
-    pub(super) fn runs(&self, query: &Arc<str>, settings: &Arc<Settings>, transaction_began: i64) {
+    pub(super) fn set_active(&self, query: &Arc<str>, settings: &Arc<Settings>, transaction_began: i64) {
         let now = clock::now();
-        let mut doing = self.known.doing.lock();
-        doing.state = "active";
-        doing.query = query.clone();
-        if !Arc::ptr_eq(&doing.settings, settings) {
-            doing.settings = settings.clone();
+        let mut activity = self.entry.activity.lock();
+        activity.state = "active";
+        activity.query = query.clone();
+        if !Arc::ptr_eq(&activity.settings, settings) {
+            activity.settings = settings.clone();
         }
-        (doing.query_began, doing.changed, doing.transaction_began) = (Some(now), now, Some(transaction_began));
+        (activity.query_began, activity.changed, activity.transaction_began) =
+            (Some(now), now, Some(transaction_began));
     }
 
     /// Records that the session is waiting for its client.
-    pub(super) fn rests(&self, status: TransactionStatus) {
-        let mut doing = self.known.doing.lock();
-        doing.changed = clock::now();
-        doing.state = match status {
+    pub(super) fn set_idle(&self, status: TransactionStatus) {
+        let mut activity = self.entry.activity.lock();
+        activity.changed = clock::now();
+        activity.state = match status {
             TransactionStatus::Idle => "idle",
             TransactionStatus::InTransaction => "idle in transaction",
             TransactionStatus::Failed => "idle in transaction (aborted)",
         };
         if status == TransactionStatus::Idle {
-            doing.transaction_began = None;
+            activity.transaction_began = None;
         }
     }
 }
 
-impl Drop for Listed {
+impl Drop for ActivityHandle {
     fn drop(&mut self) {
         let mut all = self.sessions.0.lock();
         // A later session may have the same process ID.
-        if all.get(&self.known.process_id).is_some_and(|known| Arc::ptr_eq(known, &self.known)) {
-            all.remove(&self.known.process_id);
+        if all.get(&self.entry.process_id).is_some_and(|entry| Arc::ptr_eq(entry, &self.entry)) {
+            all.remove(&self.entry.process_id);
         }
     }
 }

@@ -17,37 +17,37 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// The initial and maximum delay between attempts to acquire a lock.
-const FIRST_PAUSE: Duration = Duration::from_millis(2);
-const LAST_PAUSE: Duration = Duration::from_millis(100);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(2);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The source of session IDs in this process.
-static SESSIONS: AtomicU64 = AtomicU64::new(1);
+static NEXT_SESSION_ID: AtomicU64 = AtomicU64::new(1);
 
-pub(crate) struct Advisory {
+pub(crate) struct AdvisoryLocks {
     cluster: Arc<dyn Cluster>,
     session: u64,
-    held: Mutex<Held>,
+    held: Mutex<HeldLocks>,
 }
 
 #[derive(Default)]
-struct Held {
+struct HeldLocks {
     /// The holds in order of acquisition.
-    locks: Vec<Use>,
-    taken: u64,
+    locks: Vec<LockHold>,
+    request_count: u64,
     /// The term in which the locks were acquired.
     term: u64,
 }
 
 /// One hold of a lock.
-struct Use {
+struct LockHold {
     lock: AdvisoryLock,
     /// For a transaction-level lock, the number of savepoints when it was acquired.
-    within: Option<usize>,
+    savepoint_depth: Option<usize>,
 }
 
-impl Advisory {
+impl AdvisoryLocks {
     pub(super) fn new(cluster: Arc<dyn Cluster>) -> Self {
-        Advisory { cluster, session: SESSIONS.fetch_add(1, Ordering::Relaxed), held: Mutex::default() }
+        AdvisoryLocks { cluster, session: NEXT_SESSION_ID.fetch_add(1, Ordering::Relaxed), held: Mutex::default() }
     }
 
     /// Returns true if the session holds any advisory lock.
@@ -61,13 +61,13 @@ impl Advisory {
     /// `CoordinatorChanged` if another session has acquired one of them. All locks are then released.
     pub(super) async fn confirm(&self) -> Result<()> {
         let term = self.cluster.term();
-        let again: Vec<AdvisoryLock> = {
+        let to_reacquire: Vec<AdvisoryLock> = {
             let held = self.held.lock();
-            if held.term == term { vec![] } else { held.locks.iter().map(|used| used.lock).collect() }
+            if held.term == term { vec![] } else { held.locks.iter().map(|hold| hold.lock).collect() }
         };
-        for lock in again {
-            if !self.cluster.advisory_locks().take_advisory(lock).await? {
-                self.end(|_| true).await;
+        for lock in to_reacquire {
+            if !self.cluster.advisory_locks().try_advisory_lock(lock).await? {
+                self.release_and_wait(|_| true).await;
                 return Err(Error::new(ErrorKind::CoordinatorChanged, "session lost its advisory locks")
                     .detail("The cluster coordinator changed, and another session acquired one of the locks.")
                     .hint("Acquire the locks again before continuing."));
@@ -82,123 +82,128 @@ impl Advisory {
     ///
     /// # Errors
     /// `LockTimeout`, or an error from a request to another node.
-    pub(super) async fn call(&self, call: AdvisoryCall, savepoints: usize, patience: Duration) -> Result<bool> {
+    pub(super) async fn call(&self, call: AdvisoryCall, savepoints: usize, timeout: Duration) -> Result<bool> {
         match call {
             AdvisoryCall::Lock { key, shared, scope, waits } => {
-                let within = (scope == AdvisoryScope::Transaction).then_some(savepoints);
-                self.take(key, shared, within, waits.then_some(patience)).await
+                let savepoint_depth = (scope == AdvisoryScope::Transaction).then_some(savepoints);
+                self.acquire(key, shared, savepoint_depth, waits.then_some(timeout)).await
             }
             AdvisoryCall::Unlock { key, shared } => {
-                let is_it = |used: &Use| used.within.is_none() && (used.lock.key, used.lock.shared) == (key, shared);
+                let is_match = |hold: &LockHold| {
+                    hold.savepoint_depth.is_none() && (hold.lock.key, hold.lock.shared) == (key, shared)
+                };
                 let last = {
                     let mut held = self.held.lock();
-                    let Some(at) = held.locks.iter().rposition(is_it) else { return Ok(false) };
-                    let Use { lock, .. } = held.locks.remove(at);
-                    (!held.locks.iter().any(|used| used.lock == lock)).then_some(lock)
+                    let Some(at) = held.locks.iter().rposition(is_match) else { return Ok(false) };
+                    let LockHold { lock, .. } = held.locks.remove(at);
+                    (!held.locks.iter().any(|hold| hold.lock == lock)).then_some(lock)
                 };
                 if let Some(lock) = last {
-                    self.cluster.advisory_locks().give_advisory(vec![lock]).await;
+                    self.cluster.advisory_locks().release_advisory_locks(vec![lock]).await;
                 }
                 Ok(true)
             }
             AdvisoryCall::UnlockAll => {
-                self.end(|used| used.within.is_none()).await;
+                self.release_and_wait(|hold| hold.savepoint_depth.is_none()).await;
                 Ok(true)
             }
         }
     }
 
-    async fn take(
+    async fn acquire(
         &self,
         key: AdvisoryKey,
         shared: bool,
-        within: Option<usize>,
+        savepoint_depth: Option<usize>,
         wait: Option<Duration>,
     ) -> Result<bool> {
         let lock = {
             let mut held = self.held.lock();
-            if let Some(used) = held.locks.iter().find(|used| (used.lock.key, used.lock.shared) == (key, shared)) {
-                let lock = used.lock;
-                held.locks.push(Use { lock, within });
+            if let Some(hold) = held.locks.iter().find(|hold| (hold.lock.key, hold.lock.shared) == (key, shared)) {
+                let lock = hold.lock;
+                held.locks.push(LockHold { lock, savepoint_depth });
                 return Ok(true);
             }
-            held.taken += 1;
-            AdvisoryLock { key, shared, session: self.session, number: held.taken }
+            held.request_count += 1;
+            AdvisoryLock { key, shared, session: self.session, number: held.request_count }
         };
         // The guard releases the requested lock if the wait fails or is cancelled.
-        let asked = Asked { cluster: &*self.cluster, lock: Some(lock) };
-        let (began, mut pause) = (Instant::now(), FIRST_PAUSE);
-        while !self.cluster.advisory_locks().take_advisory(lock).await? {
-            let Some(patience) = wait else { return Ok(false) };
-            if !patience.is_zero() && began.elapsed() >= patience {
+        let guard = LockRequestGuard { cluster: &*self.cluster, lock: Some(lock) };
+        let (began, mut pause) = (Instant::now(), MIN_RETRY_DELAY);
+        while !self.cluster.advisory_locks().try_advisory_lock(lock).await? {
+            let Some(timeout) = wait else { return Ok(false) };
+            if !timeout.is_zero() && began.elapsed() >= timeout {
                 return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout"));
             }
             tokio::time::sleep(pause).await;
-            pause = (2 * pause).min(LAST_PAUSE);
+            pause = (2 * pause).min(MAX_RETRY_DELAY);
         }
-        asked.stays();
+        guard.disarm();
         let mut held = self.held.lock();
         if held.locks.is_empty() {
             held.term = self.cluster.term();
         }
-        held.locks.push(Use { lock, within });
+        held.locks.push(LockHold { lock, savepoint_depth });
         Ok(true)
     }
 
     /// Releases the transaction-level locks at the end of a transaction.
     pub(super) async fn end_transaction(&self) {
-        self.end(|used| used.within.is_some()).await;
+        self.release_and_wait(|hold| hold.savepoint_depth.is_some()).await;
     }
 
     /// Releases the transaction-level locks acquired after the savepoint with the given index.
-    pub(super) async fn return_to(&self, savepoint: usize) {
-        self.end(|used| used.within.is_some_and(|within| within > savepoint)).await;
+    pub(super) async fn rollback_to_savepoint(&self, savepoint: usize) {
+        self.release_and_wait(|hold| hold.savepoint_depth.is_some_and(|savepoint_depth| savepoint_depth > savepoint))
+            .await;
     }
 
     /// Ends the matching holds and waits for the release, so that the locks are free before the client gets a response.
-    async fn end(&self, ends: impl Fn(&Use) -> bool) {
-        if let Some(free) = self.give(ends) {
+    async fn release_and_wait(&self, should_end: impl Fn(&LockHold) -> bool) {
+        if let Some(free) = self.start_release(should_end) {
             free.await;
         }
     }
 
     /// Ends the matching holds and releases the locks that have none left. Returns a future for the release, if there
     /// is one.
-    fn give(&self, ends: impl Fn(&Use) -> bool) -> Option<BoxFuture<'static, ()>> {
+    fn start_release(&self, should_end: impl Fn(&LockHold) -> bool) -> Option<BoxFuture<'static, ()>> {
         let mut held = self.held.lock();
         if held.locks.is_empty() {
             return None;
         }
-        let (ended, kept): (Vec<Use>, Vec<Use>) = std::mem::take(&mut held.locks).into_iter().partition(ends);
-        let is_kept = |lock: &AdvisoryLock| kept.iter().any(|used| used.lock == *lock);
-        let given: Vec<AdvisoryLock> = ended.into_iter().map(|used| used.lock).filter(|lock| !is_kept(lock)).collect();
+        let (ended, kept): (Vec<LockHold>, Vec<LockHold>) =
+            std::mem::take(&mut held.locks).into_iter().partition(should_end);
+        let is_kept = |lock: &AdvisoryLock| kept.iter().any(|hold| hold.lock == *lock);
+        let released: Vec<AdvisoryLock> =
+            ended.into_iter().map(|hold| hold.lock).filter(|lock| !is_kept(lock)).collect();
         held.locks = kept;
-        (!given.is_empty()).then(|| self.cluster.advisory_locks().give_advisory(given))
+        (!released.is_empty()).then(|| self.cluster.advisory_locks().release_advisory_locks(released))
     }
 }
 
-impl Drop for Advisory {
+impl Drop for AdvisoryLocks {
     fn drop(&mut self) {
-        drop(self.give(|_| true));
+        drop(self.start_release(|_| true));
     }
 }
 
 /// A guard that releases a requested lock unless it is disarmed.
-struct Asked<'a> {
+struct LockRequestGuard<'a> {
     cluster: &'a dyn Cluster,
     lock: Option<AdvisoryLock>,
 }
 
-impl Asked<'_> {
-    fn stays(mut self) {
+impl LockRequestGuard<'_> {
+    fn disarm(mut self) {
         self.lock = None;
     }
 }
 
-impl Drop for Asked<'_> {
+impl Drop for LockRequestGuard<'_> {
     fn drop(&mut self) {
         if let Some(lock) = self.lock {
-            drop(self.cluster.advisory_locks().give_advisory(vec![lock]));
+            drop(self.cluster.advisory_locks().release_advisory_locks(vec![lock]));
         }
     }
 }

@@ -4,7 +4,7 @@
 
 use super::SqlSession;
 use crate::clock;
-use atoll_model::{BLOBS, Blob, CatalogCommand, Error, ErrorKind, Result, Row, Site, Table, Value};
+use atoll_model::{BLOBS_TABLE, Blob, CatalogCommand, Error, ErrorKind, Result, Row, Site, Table, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock};
 use atoll_ports::site::RowChange;
 
@@ -25,26 +25,26 @@ impl SqlSession {
             return Ok(Some(found));
         }
         let txn = self.transaction()?;
-        if txn.catalog().table(BLOBS).is_none() {
+        if txn.catalog().table(BLOBS_TABLE).is_none() {
             txn.apply(CatalogCommand::CreateBlobs).await?;
         }
         let no_table = || Error::internal("table for blobs does not exist");
-        txn.lock_table(txn.catalog().table(BLOBS).ok_or_else(no_table)?, TableLock::Write).await?;
+        txn.lock_table(txn.catalog().table(BLOBS_TABLE).ok_or_else(no_table)?, TableLock::Write).await?;
         // The lock keeps the site from changing, because dropping the site checks this table's rows.
         txn.begin_statement().await?;
         let catalog = txn.catalog();
-        let table = catalog.table(BLOBS).ok_or_else(no_table)?;
+        let table = catalog.table(BLOBS_TABLE).ok_or_else(no_table)?;
         if blob.site.is_some() && catalog.object_store() != site {
             return Err(Error::new(ErrorKind::NotInPrerequisiteState, "blob storage site changed during the upload")
                 .hint("Retry the upload."));
         }
         let Some((_, old)) = txn.find_unique(table, None, &[Value::Text(blob.id.clone())]).await? else {
-            txn.write(table, vec![RowChange::Insert(row(blob))]).await?;
+            txn.write(table, vec![RowChange::Insert(blob_to_row(blob))]).await?;
             return Ok(None);
         };
-        let found = read(table, old.clone())?;
+        let found = blob_from_row(table, old.clone())?;
         if lost.is_some_and(|lost| lost.object == found.object) {
-            txn.write(table, vec![RowChange::Update { old, new: row(blob) }]).await?;
+            txn.write(table, vec![RowChange::Update { old, new: blob_to_row(blob) }]).await?;
             return Ok(None);
         }
         if !old[UNUSED_SINCE].is_null() {
@@ -64,15 +64,15 @@ impl SqlSession {
         let txn = self.transaction()?;
         txn.begin_statement().await?;
         let catalog = txn.catalog();
-        let Some(table) = catalog.table(BLOBS) else { return Ok(None) };
+        let Some(table) = catalog.table(BLOBS_TABLE) else { return Ok(None) };
         let fragment = FragmentRef { table: table.clone(), at: 0 };
         let Some(row) = txn.get(&fragment, &[Value::Text(id.to_owned())]).await? else { return Ok(None) };
         let is_used = row[UNUSED_SINCE].is_null();
-        Ok(Some((read(table, row)?, is_used)))
+        Ok(Some((blob_from_row(table, row)?, is_used)))
     }
 }
 
-fn row(blob: &Blob) -> Row {
+fn blob_to_row(blob: &Blob) -> Row {
     vec![
         Value::Text(blob.id.clone()),
         crate::rows::number(blob.bytes),
@@ -84,7 +84,7 @@ fn row(blob: &Blob) -> Row {
     ]
 }
 
-fn read(table: &Table, row: Row) -> Result<Blob> {
+fn blob_from_row(table: &Table, row: Row) -> Result<Blob> {
     let [id, bytes, media_type, _, object, site, _] = <[Value; 7]>::try_from(row).map_err(|row| {
         Error::internal(format!("row of table \"{}\" has an unexpected number of values: {}", table.name, row.len()))
     })?;

@@ -1,19 +1,19 @@
 //! The binder and bound statements: kind, parameter types, result columns, and the logical plan that repeated
 //! executions reuse.
 
-use super::cache::Lifetimes;
+use super::cache::CachePolicyMemo;
 use super::context::{self, StatementContext};
 use super::describe;
 use super::locking;
-use super::optimized::Optimized;
-use super::shared;
-use super::tallies::Known;
+use super::optimized::OptimizedQuery;
+use super::statement_stats::StatementEntry;
+use super::volatile_ctes;
 use crate::dml::{self, params};
 use crate::keyed;
 use crate::pg::OID;
 use crate::pg::parse::Statement;
 use crate::pg::rewrite::names;
-use crate::privileges::{Checked, Identity};
+use crate::privileges::{Identity, PrivilegeCheckCache};
 use crate::read::{self, Engine};
 use crate::syntax::{self, fold};
 use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType, Table};
@@ -42,20 +42,20 @@ pub(crate) struct Bound {
     pub(crate) oid_params: Vec<usize>,
     /// True if the statement or one of its subqueries has FOR UPDATE or FOR SHARE.
     pub(crate) locks: bool,
-    /// True if a WITH query must be materialized before the statement runs. See [`shared`].
-    pub(crate) shares: bool,
+    /// True if a WITH query must be materialized before the statement runs. See [`volatile_ctes`].
+    pub(crate) materializes_ctes: bool,
     /// The identity that the statement was bound for. Plans treat `current_user` as a constant.
-    pub(crate) who: Identity,
+    pub(crate) identity: Identity,
     /// The cached result of the last privilege check.
-    pub(crate) checked: Checked,
+    pub(crate) checked: PrivilegeCheckCache,
     /// True if the parameters are cast to their types before planning, because the planner could not infer them.
-    typed: bool,
+    casts_parameters: bool,
     /// The statistics entry that counts this statement's executions.
-    pub(crate) tally: Mutex<Weak<Known>>,
+    pub(crate) tally: Mutex<Weak<StatementEntry>>,
     /// The cached optimized plan of a query.
-    cached: Mutex<Option<Arc<Optimized>>>,
+    cached: Mutex<Option<Arc<OptimizedQuery>>>,
     /// The cached result cache policy for this statement.
-    pub(super) lifetimes: Lifetimes,
+    pub(super) lifetimes: CachePolicyMemo,
 }
 
 /// The execution path of a statement.
@@ -84,13 +84,13 @@ impl Bound {
     pub(crate) async fn plan(&self, cx: &StatementContext) -> Result<LogicalPlan> {
         let optimized = self.optimize(cx).await?;
         match optimized.arguments(&cx.params, &cx.param_types, cx.zone())? {
-            Some(arguments) => optimized.with(arguments),
+            Some(arguments) => optimized.with_arguments(arguments),
             None => self.plan_with_literals(cx).await,
         }
     }
 
     /// Returns the cached optimized plan if it was built for `catalog`.
-    pub(super) fn optimized(&self, catalog: &Arc<Catalog>) -> Option<Arc<Optimized>> {
+    pub(super) fn cached_plan(&self, catalog: &Arc<Catalog>) -> Option<Arc<OptimizedQuery>> {
         self.cached.lock().as_ref().filter(|optimized| Arc::ptr_eq(&optimized.catalog, catalog)).cloned()
     }
 
@@ -98,20 +98,21 @@ impl Bound {
     ///
     /// # Errors
     /// Returns binding errors.
-    pub(super) async fn optimize(&self, cx: &StatementContext) -> Result<Arc<Optimized>> {
+    pub(super) async fn optimize(&self, cx: &StatementContext) -> Result<Arc<OptimizedQuery>> {
         let catalog = cx.txn.catalog();
-        let optimized = match self.optimized(&catalog) {
+        let optimized = match self.cached_plan(&catalog) {
             Some(optimized) => optimized,
             None => {
                 let Statement::Sql(ast) = self.statement.as_ref() else {
                     return Err(Error::internal("statement is not a query"));
                 };
                 let mut ast = ast.as_ref().clone();
-                if self.typed {
+                if self.casts_parameters {
                     type_parameters(&mut ast, &cx.param_types)?;
                 }
                 let plan = context::plan(&cx.state, ast).await?;
-                let optimized = Optimized::new(catalog, cx.engine.optimize(&cx.state, &plan)?, self.param_types.len())?;
+                let optimized =
+                    OptimizedQuery::new(catalog, cx.engine.optimize(&cx.state, &plan)?, self.param_types.len())?;
                 self.cached.lock().insert(optimized).clone()
             }
         };
@@ -120,8 +121,12 @@ impl Bound {
     }
 
     /// Returns the columns that the query filters on.
-    pub(super) fn searches(&self) -> Vec<read::Search> {
-        self.cached.lock().as_ref().map(|optimized| read::Search::all(&optimized.plan)).unwrap_or_default()
+    pub(super) fn filter_columns(&self) -> Vec<read::FilterColumns> {
+        self.cached
+            .lock()
+            .as_ref()
+            .map(|optimized| read::FilterColumns::collect_from_plan(&optimized.plan))
+            .unwrap_or_default()
     }
 
     /// Builds a one-off plan with the parameter values as literals.
@@ -155,10 +160,10 @@ pub(crate) fn columns_of(schema: &datafusion::arrow::datatypes::Schema) -> Resul
 }
 
 /// A query's unoptimized plan.
-struct Planned {
+struct PlannedQuery {
     plan: LogicalPlan,
     /// True if the parameters had to be cast to their types.
-    typed: bool,
+    casts_parameters: bool,
 }
 
 /// Binds statements against a catalog.
@@ -166,7 +171,7 @@ pub(crate) struct Binder<'a> {
     pub(crate) engine: &'a Arc<Engine>,
     pub(crate) state: &'a Arc<SessionState>,
     pub(crate) catalog: &'a Arc<Catalog>,
-    pub(crate) who: &'a Identity,
+    pub(crate) identity: &'a Identity,
 }
 
 impl Binder<'_> {
@@ -184,10 +189,10 @@ impl Binder<'_> {
         let mut inferred: BTreeMap<usize, SqlType> = BTreeMap::new();
         let mut columns = vec![];
         let mut cached = None;
-        let mut typed = false;
-        let locks = matches!(statement.as_ref(), Statement::Sql(ast) if locking::locks(ast));
-        let shares = match statement.as_ref() {
-            Statement::Sql(ast) => shared::occurs(self.state, self.catalog, ast)?,
+        let mut casts_parameters = false;
+        let locks = matches!(statement.as_ref(), Statement::Sql(ast) if locking::has_locking_clause(ast));
+        let materializes_ctes = match statement.as_ref() {
+            Statement::Sql(ast) => volatile_ctes::needs_materialization(self.state, self.catalog, ast)?,
             _ => false,
         };
         let kind = match statement.as_ref() {
@@ -197,7 +202,7 @@ impl Binder<'_> {
                         locking::check(self.catalog, query)?;
                     }
                     // Try the keyed path first, because it does not need the planner.
-                    match if locks { None } else { self.keyed(&statement, &mut inferred)? } {
+                    match if locks { None } else { self.try_keyed_plan(&statement, &mut inferred)? } {
                         Some(plan) => {
                             columns = plan.columns().to_vec();
                             Kind::Keyed(plan)
@@ -205,15 +210,17 @@ impl Binder<'_> {
                         None => {
                             let ast =
                                 if locks { locking::without_locks(ast.as_ref().clone()) } else { ast.as_ref().clone() };
-                            let planned = self.plan_query(ast, highest(&statement), &declared, &mut inferred).await?;
-                            typed = planned.typed;
+                            let planned = self
+                                .plan_query(ast, max_parameter_number(&statement), &declared, &mut inferred)
+                                .await?;
+                            casts_parameters = planned.casts_parameters;
                             columns = columns_of(planned.plan.schema().as_arrow())?;
                             if !locks {
-                                let catalogs_alone = describe::reads_catalogs_alone(&planned.plan);
+                                let reads_only_catalogs = describe::reads_catalogs_alone(&planned.plan);
                                 let plan = self.engine.optimize(self.state, &planned.plan)?;
                                 // The types of a UNION's branches are only unified during optimization.
                                 columns = columns_of(plan.schema().as_arrow())?;
-                                if catalogs_alone {
+                                if reads_only_catalogs {
                                     describe::mark_oids(&mut columns);
                                 }
                                 cached = Some(plan);
@@ -248,7 +255,7 @@ impl Binder<'_> {
                     // The statement's parameters are those of the cursor's query.
                     for query in stmts.iter().filter_map(|d| d.for_query.as_ref()) {
                         let ast = locking::without_locks(Ast::Query(query.clone()));
-                        self.plan_query(ast, highest(&statement), &declared, &mut inferred).await?;
+                        self.plan_query(ast, max_parameter_number(&statement), &declared, &mut inferred).await?;
                     }
                     Kind::Control
                 }
@@ -259,13 +266,14 @@ impl Binder<'_> {
                 }
                 _ => Kind::Ddl,
             },
-            other if super::control::is_own_control(other) => {
-                columns = super::control::own_columns(other);
+            other if super::control::is_atoll_control(other) => {
+                columns = super::control::atoll_control_columns(other);
                 Kind::Control
             }
             _ => Kind::Ddl,
         };
-        let count = declared.len().max(inferred.keys().last().map_or(0, |n| n + 1)).max(highest(&statement));
+        let count =
+            declared.len().max(inferred.keys().last().map_or(0, |n| n + 1)).max(max_parameter_number(&statement));
         if let Statement::Sql(ast) = statement.as_ref()
             && inferred.len() < count
         {
@@ -283,7 +291,7 @@ impl Binder<'_> {
                 declared.or_else(|| inferred.get(&at).cloned()).unwrap_or(SqlType::Text)
             })
             .collect();
-        let cached = cached.map(|plan| Optimized::new(self.catalog.clone(), plan, count)).transpose()?;
+        let cached = cached.map(|plan| OptimizedQuery::new(self.catalog.clone(), plan, count)).transpose()?;
         let oid_params = describe::oid_parameters(&statement);
         Ok((
             Bound {
@@ -292,20 +300,24 @@ impl Binder<'_> {
                 param_types,
                 oid_params,
                 locks,
-                shares,
-                who: self.who.clone(),
-                checked: Checked::default(),
+                materializes_ctes,
+                identity: self.identity.clone(),
+                checked: PrivilegeCheckCache::default(),
                 tally: Mutex::default(),
-                typed,
+                casts_parameters,
                 cached: Mutex::new(cached),
-                lifetimes: Lifetimes::default(),
+                lifetimes: CachePolicyMemo::default(),
             },
             columns,
         ))
     }
 
     /// Tries to bind the statement as a keyed plan. Updates `inferred` only on success.
-    fn keyed(&self, statement: &Statement, inferred: &mut BTreeMap<usize, SqlType>) -> Result<Option<keyed::Plan>> {
+    fn try_keyed_plan(
+        &self,
+        statement: &Statement,
+        inferred: &mut BTreeMap<usize, SqlType>,
+    ) -> Result<Option<keyed::Plan>> {
         let mut found = inferred.clone();
         let plan = keyed::Plan::of(self.state, self.catalog, statement, &mut found)?;
         if plan.is_some() {
@@ -321,22 +333,22 @@ impl Binder<'_> {
         count: usize,
         declared: &[Option<SqlType>],
         inferred: &mut BTreeMap<usize, SqlType>,
-    ) -> Result<Planned> {
+    ) -> Result<PlannedQuery> {
         describe::casts_of_parameters(&ast, inferred);
         let planned = self.plan_and_infer(ast.clone(), inferred).await;
         // A declared type or a cast can supply a type that the planner cannot infer.
-        let known = |at: usize| declared.get(at).cloned().flatten().or_else(|| inferred.get(&at).cloned());
-        let helps = match &planned {
-            Err(_) => count > 0 && (0..count).all(|at| known(at).is_some()),
-            Ok(plan) => describe::untyped(plan)?.into_iter().any(|at| known(at).is_some()),
+        let known_type = |at: usize| declared.get(at).cloned().flatten().or_else(|| inferred.get(&at).cloned());
+        let casts_help = match &planned {
+            Err(_) => count > 0 && (0..count).all(|at| known_type(at).is_some()),
+            Ok(plan) => describe::untyped(plan)?.into_iter().any(|at| known_type(at).is_some()),
         };
-        if !helps {
-            return Ok(Planned { plan: planned?, typed: false });
+        if !casts_help {
+            return Ok(PlannedQuery { plan: planned?, casts_parameters: false });
         }
-        let types: Vec<SqlType> = (0..count).map(|at| known(at).unwrap_or(SqlType::Text)).collect();
+        let types: Vec<SqlType> = (0..count).map(|at| known_type(at).unwrap_or(SqlType::Text)).collect();
         let mut ast = ast;
         type_parameters(&mut ast, &types)?;
-        Ok(Planned { plan: self.plan_and_infer(ast, inferred).await?, typed: true })
+        Ok(PlannedQuery { plan: self.plan_and_infer(ast, inferred).await?, casts_parameters: true })
     }
 
     fn table(&self, name: &datafusion::sql::sqlparser::ast::ObjectName) -> Option<Arc<Table>> {
@@ -493,9 +505,9 @@ impl Binder<'_> {
         let mut scope = query.with.clone().map(|with| With { cte_tables: vec![], ..with });
         for cte in query.with.iter().flat_map(|w| &w.cte_tables) {
             let mut cte = cte.clone();
-            match dml::changing(&cte.query) {
+            match dml::dml_body(&cte.query) {
                 Some(statement) => {
-                    let inner = dml::with::joined(scope.as_ref(), cte.query.with.as_ref())?;
+                    let inner = dml::with::merge_with_clauses(scope.as_ref(), cte.query.with.as_ref())?;
                     let columns = self.bind_change(statement, inner.as_ref(), inferred).await?;
                     if columns.is_empty() {
                         continue;
@@ -510,7 +522,7 @@ impl Binder<'_> {
             }
         }
         let scope = scope.filter(|s| !s.cte_tables.is_empty());
-        match dml::changing(query) {
+        match dml::dml_body(query) {
             Some(statement) => self.bind_change(statement, scope.as_ref(), inferred).await,
             None => {
                 let query = Query { with: scope, ..query.clone() };
@@ -523,7 +535,7 @@ impl Binder<'_> {
 
     /// Infers a query's parameter types where planning can. Errors are ignored here and reported at execution.
     async fn infer_query(&self, with: Option<&With>, query: &Query, inferred: &mut BTreeMap<usize, SqlType>) {
-        let Ok(with) = dml::with::joined(with, query.with.as_ref()) else { return };
+        let Ok(with) = dml::with::merge_with_clauses(with, query.with.as_ref()) else { return };
         let query = Query { with, ..query.clone() };
         let ast = locking::without_locks(Ast::Query(Box::new(query)));
         if !has_parameters(&ast) {
@@ -546,8 +558,8 @@ pub(super) fn has_parameters(ast: &Ast) -> bool {
 
 /// Casts every parameter to its type.
 fn type_parameters(ast: &mut Ast, types: &[SqlType]) -> Result<()> {
-    struct Typing<'a>(&'a [SqlType]);
-    impl VisitorMut for Typing<'_> {
+    struct ParameterCaster<'a>(&'a [SqlType]);
+    impl VisitorMut for ParameterCaster<'_> {
         type Break = Error;
         fn post_visit_expr(&mut self, e: &mut Expr) -> ControlFlow<Error> {
             // Only match the placeholder itself, because enclosing parentheses are visited after it.
@@ -560,11 +572,11 @@ fn type_parameters(ast: &mut Ast, types: &[SqlType]) -> Result<()> {
             ControlFlow::Continue(())
         }
     }
-    syntax::try_visit_mut(ast, &mut Typing(types))
+    syntax::try_visit_mut(ast, &mut ParameterCaster(types))
 }
 
 /// Returns the highest parameter number in a statement.
-pub(super) fn highest(statement: &Statement) -> usize {
+pub(super) fn max_parameter_number(statement: &Statement) -> usize {
     let mut highest = 0;
     if let Statement::Sql(ast) = statement
         // The parameters inside PREPARE belong to the prepared statement.

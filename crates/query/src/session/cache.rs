@@ -7,11 +7,11 @@
 use super::SqlSession;
 use super::bound::{Bound, Kind};
 use super::cache_entry::{decode, encode, hash};
-use super::dependence::tells_time;
+use super::dependence::is_relative_time;
 use crate::clock;
 use crate::privileges::Identity;
 use atoll_model::{Catalog, CatalogVersion, Result, Row, SiteEngine, Value};
-use atoll_ports::cluster::{FragmentRef, Transaction, Version};
+use atoll_ports::cluster::{FragmentRef, FragmentVersion, Transaction};
 use atoll_ports::services::CacheServer;
 use atoll_ports::session::{Execution, Prepared, ResultColumn};
 use atoll_ports::site::{Isolation, ReadConsistency};
@@ -26,16 +26,16 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// A single result may use at most the cache capacity divided by this number.
-const LARGEST: u64 = 16;
+const MAX_ENTRY_FRACTION: u64 = 16;
 
 /// Approximate overhead of an entry in bytes: a fixed amount, plus an amount for each fragment that was read.
-const ALWAYS: usize = 1024;
-const EACH_FRAGMENT: usize = 64;
+const ENTRY_OVERHEAD_BYTES: usize = 1024;
+const FRAGMENT_OVERHEAD_BYTES: usize = 64;
 
 /// A cache lookup for a query that accepts a result younger than `ttl`.
-pub(super) struct Question {
+pub(super) struct CacheLookup {
     key: Key,
-    lives: Duration,
+    ttl: Duration,
     /// The external cache server, if one is used instead of process memory, and the query's key there.
     server: Option<(Arc<dyn CacheServer>, String)>,
 }
@@ -50,76 +50,76 @@ struct Key {
     catalog: CatalogVersion,
 }
 
-pub(super) struct Answer {
-    pub(super) rows: Rows,
+pub(super) struct CachedResult {
+    pub(super) rows: CachedRows,
     /// The fragments that were read to compute the result.
-    pub(super) read: Vec<FragmentRef>,
-    pub(super) versions: Vec<Version>,
+    pub(super) fragments: Vec<FragmentRef>,
+    pub(super) versions: Vec<FragmentVersion>,
     /// The creation time in microseconds since the Unix epoch.
-    pub(super) made: i64,
+    pub(super) created_at: i64,
     pub(super) bytes: u64,
 }
 
-pub(super) enum Rows {
+pub(super) enum CachedRows {
     Batches(SchemaRef, Vec<RecordBatch>),
     Values(Vec<Row>),
 }
 
 /// The caching policy that a statement's tables imply.
 #[derive(Clone, Copy)]
-pub(crate) struct Lifetime {
+pub(crate) struct CachePolicy {
     /// The shortest `cache_ttl` of the tables, or `None` if one of them has none.
-    of_tables: Option<Duration>,
+    table_ttl: Option<Duration>,
     /// True if the statement reads from an external database.
-    asks_database: bool,
+    reads_external_database: bool,
 }
 
 /// A statement's caching policy, memoized for one catalog.
-pub(crate) type Lifetimes = Mutex<Option<(Arc<Catalog>, Option<Lifetime>)>>;
+pub(crate) type CachePolicyMemo = Mutex<Option<(Arc<Catalog>, Option<CachePolicy>)>>;
 
 /// The result cache, with least-recently-used eviction.
-pub(super) struct Cache {
-    answers: moka::sync::Cache<Key, Arc<Answer>>,
-    largest: u64,
+pub(super) struct ResultCache {
+    entries: moka::sync::Cache<Key, Arc<CachedResult>>,
+    max_entry_bytes: u64,
     /// The time of the last clear. Older results are ignored.
-    cleared: AtomicI64,
+    cleared_at: AtomicI64,
     /// A random ID for this incarnation of the process.
-    run: u64,
+    incarnation: u64,
     hits: AtomicU64,
     misses: AtomicU64,
 }
 
-impl Cache {
+impl ResultCache {
     /// Creates a cache that holds at most `capacity` bytes.
     pub(super) fn new(capacity: u64) -> Self {
-        let answers = moka::sync::Cache::builder()
+        let entries = moka::sync::Cache::builder()
             .max_capacity(capacity)
-            .weigher(|question: &Key, answer: &Arc<Answer>| {
-                let known = question.sql.len() + question.params.len() + answer.read.len() * EACH_FRAGMENT;
-                u32::try_from(answer.bytes + (known + ALWAYS) as u64).unwrap_or(u32::MAX)
+            .weigher(|lookup: &Key, result: &Arc<CachedResult>| {
+                let known = lookup.sql.len() + lookup.params.len() + result.fragments.len() * FRAGMENT_OVERHEAD_BYTES;
+                u32::try_from(result.bytes + (known + ENTRY_OVERHEAD_BYTES) as u64).unwrap_or(u32::MAX)
             })
             .build();
-        Cache {
-            answers,
-            largest: capacity / LARGEST,
-            cleared: AtomicI64::new(0),
-            run: rand::random(),
+        ResultCache {
+            entries,
+            max_entry_bytes: capacity / MAX_ENTRY_FRACTION,
+            cleared_at: AtomicI64::new(0),
+            incarnation: rand::random(),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
         }
     }
 
     pub(super) fn clear(&self) {
-        self.cleared.store(clock::now(), Ordering::Relaxed);
-        self.answers.invalidate_all();
+        self.cleared_at.store(clock::now(), Ordering::Relaxed);
+        self.entries.invalidate_all();
     }
 
     /// Returns the cache statistics: entries, bytes, hits and misses.
-    pub(super) fn row(&self) -> Row {
-        self.answers.run_pending_tasks();
+    pub(super) fn stats_row(&self) -> Row {
+        self.entries.run_pending_tasks();
         let numbers = [
-            self.answers.entry_count(),
-            self.answers.weighted_size(),
+            self.entries.entry_count(),
+            self.entries.weighted_size(),
             self.hits.load(Ordering::Relaxed),
             self.misses.load(Ordering::Relaxed),
         ];
@@ -128,46 +128,46 @@ impl Cache {
 
     /// Lists the results cached in this process for the users that `is_visible` accepts: user, query, bytes and
     /// creation time.
-    pub(super) fn answers(&self, may: impl Fn(&str) -> bool) -> Vec<Row> {
-        let row = |(key, answer): (Arc<Key>, Arc<Answer>)| {
+    pub(super) fn entries(&self, is_visible: impl Fn(&str) -> bool) -> Vec<Row> {
+        let row = |(key, result): (Arc<Key>, Arc<CachedResult>)| {
             let [user, sql] = [&key.who.current_user, &key.sql].map(|text| Value::Text(text.to_string()));
-            vec![user, sql, crate::rows::number(answer.bytes), Value::TimestampTz(answer.made)]
+            vec![user, sql, crate::rows::number(result.bytes), Value::TimestampTz(result.created_at)]
         };
-        self.answers.iter().filter(|(key, _)| may(&key.who.current_user)).map(row).collect()
+        self.entries.iter().filter(|(key, _)| is_visible(&key.who.current_user)).map(row).collect()
     }
 
     /// Returns the cached result for a lookup, if it is what the statement would compute now.
     pub(super) async fn find(
         &self,
-        question: &Question,
+        lookup: &CacheLookup,
         txn: &dyn Transaction,
         columns: &[ResultColumn],
     ) -> Result<Option<Execution>> {
-        txn.note_reads();
-        let found = match &question.server {
+        txn.start_recording_reads();
+        let found = match &lookup.server {
             Some((server, text)) => {
                 let bytes = server.get(hash(text.as_bytes())).await;
                 bytes.and_then(|bytes| decode(text, &bytes, &txn.catalog())).map(Arc::new)
             }
-            None => self.answers.get(&question.key),
+            None => self.entries.get(&lookup.key),
         };
         // The entry may have been stored by a session with a longer TTL.
-        let found = found.filter(|answer| {
-            u128::from(clock::now().abs_diff(answer.made)) < question.lives.as_micros()
-                && answer.made > self.cleared.load(Ordering::Relaxed)
+        let found = found.filter(|result| {
+            u128::from(clock::now().abs_diff(result.created_at)) < lookup.ttl.as_micros()
+                && result.created_at > self.cleared_at.load(Ordering::Relaxed)
         });
-        if let Some(answer) = found
-            && txn.versions(&answer.read).await?.as_ref() == Some(&answer.versions)
+        if let Some(result) = found
+            && txn.versions(&result.fragments).await?.as_ref() == Some(&result.versions)
         {
             self.hits.fetch_add(1, Ordering::Relaxed);
             counter!("atoll_cache_hits_total").increment(1);
             let columns = columns.to_vec();
-            return Ok(Some(match &answer.rows {
-                Rows::Batches(schema, batches) => {
-                    let (schema, stream) = (schema.clone(), given(batches.clone()).boxed());
+            return Ok(Some(match &result.rows {
+                CachedRows::Batches(schema, batches) => {
+                    let (schema, stream) = (schema.clone(), batch_stream(batches.clone()).boxed());
                     Execution::Batches { columns, schema, stream, tag: "SELECT" }
                 }
-                Rows::Values(rows) => Execution::Rows { columns, rows: rows.clone(), tag: "SELECT" },
+                CachedRows::Values(rows) => Execution::Rows { columns, rows: rows.clone(), tag: "SELECT" },
             }));
         }
         self.misses.fetch_add(1, Ordering::Relaxed);
@@ -176,25 +176,30 @@ impl Cache {
     }
 
     /// Stores a statement's result unless it is too large, and returns it.
-    pub(super) async fn keep(&self, question: Question, txn: &dyn Transaction, found: Execution) -> Result<Execution> {
+    pub(super) async fn store(
+        &self,
+        lookup: CacheLookup,
+        txn: &dyn Transaction,
+        found: Execution,
+    ) -> Result<Execution> {
         Ok(match found {
             Execution::Batches { columns, schema, mut stream, tag } => {
                 let (mut batches, mut bytes) = (vec![], 0);
                 while let Some(batch) = stream.try_next().await? {
                     bytes += batch.get_array_memory_size() as u64;
                     batches.push(batch);
-                    if bytes > self.largest {
-                        let stream = given(batches).chain(stream).boxed();
+                    if bytes > self.max_entry_bytes {
+                        let stream = batch_stream(batches).chain(stream).boxed();
                         return Ok(Execution::Batches { columns, schema, stream, tag });
                     }
                 }
-                self.insert(question, txn, Rows::Batches(schema.clone(), batches.clone()), bytes).await;
-                Execution::Batches { columns, schema, stream: given(batches).boxed(), tag }
+                self.insert(lookup, txn, CachedRows::Batches(schema.clone(), batches.clone()), bytes).await;
+                Execution::Batches { columns, schema, stream: batch_stream(batches).boxed(), tag }
             }
             Execution::Rows { columns, rows, tag } => {
                 let bytes = rows.iter().flatten().map(Value::size).sum::<usize>() as u64;
-                if bytes <= self.largest {
-                    self.insert(question, txn, Rows::Values(rows.clone()), bytes).await;
+                if bytes <= self.max_entry_bytes {
+                    self.insert(lookup, txn, CachedRows::Values(rows.clone()), bytes).await;
                 }
                 Execution::Rows { columns, rows, tag }
             }
@@ -202,51 +207,52 @@ impl Cache {
         })
     }
 
-    async fn insert(&self, question: Question, txn: &dyn Transaction, rows: Rows, bytes: u64) {
-        let (made, read) = (clock::now(), txn.noted_reads());
+    async fn insert(&self, lookup: CacheLookup, txn: &dyn Transaction, rows: CachedRows, bytes: u64) {
+        let (created_at, fragments) = (clock::now(), txn.recorded_reads());
         // The statement has already succeeded, so an error here only skips caching.
-        let Ok(Some(versions)) = txn.versions(&read).await else { return };
-        let answer = Answer { rows, read, versions, made, bytes };
-        let Some((server, text)) = question.server else { return self.answers.insert(question.key, Arc::new(answer)) };
-        if let Some(bytes) = encode(&text, &answer) {
-            server.put(hash(text.as_bytes()), bytes, question.lives).await;
+        let Ok(Some(versions)) = txn.versions(&fragments).await else { return };
+        let result = CachedResult { rows, fragments, versions, created_at, bytes };
+        let Some((server, text)) = lookup.server else { return self.entries.insert(lookup.key, Arc::new(result)) };
+        if let Some(bytes) = encode(&text, &result) {
+            server.put(hash(text.as_bytes()), bytes, lookup.ttl).await;
         }
     }
 }
 
-fn given(batches: Vec<RecordBatch>) -> impl futures::Stream<Item = Result<RecordBatch>> + Send + 'static {
+fn batch_stream(batches: Vec<RecordBatch>) -> impl futures::Stream<Item = Result<RecordBatch>> + Send + 'static {
     stream::iter(batches.into_iter().map(Ok))
 }
 
 impl SqlSession {
     /// Returns the cache lookup for a statement, or `None` if the statement is not cacheable.
-    pub(super) fn question(
+    pub(super) fn cache_lookup(
         &self,
         txn: &dyn Transaction,
         bound: &Bound,
         prepared: &Prepared,
         params: &[Value],
-    ) -> Result<Option<Question>> {
-        let own = self.settings.cache_ttl();
+    ) -> Result<Option<CacheLookup>> {
+        let session_ttl = self.settings.cache_ttl();
         let catalog = txn.catalog();
-        let is_query = matches!(&bound.kind, Kind::Query) || matches!(&bound.kind, Kind::Keyed(plan) if plan.reads());
-        if own.is_some_and(|own| own.is_zero())
-            || own.is_none() && catalog.cache_ttls.is_empty()
+        let is_query =
+            matches!(&bound.kind, Kind::Query) || matches!(&bound.kind, Kind::Keyed(plan) if plan.is_read_only());
+        if session_ttl.is_some_and(|session_ttl| session_ttl.is_zero())
+            || session_ttl.is_none() && catalog.cache_ttls.is_empty()
             || !is_query
             || bound.locks
-            || bound.shares
+            || bound.materializes_ctes
             || txn.options().isolation != Isolation::ReadCommitted
             // A committed write may not be visible at every site yet.
             || txn.options().read_consistency == ReadConsistency::Site
             || txn.has_writes()
-            || params.iter().any(|value| matches!(value, Value::Text(text) if tells_time(text)))
+            || params.iter().any(|value| matches!(value, Value::Text(text) if is_relative_time(text)))
         {
             return Ok(None);
         }
-        let Some(lifetime) = self.lifetime(&catalog, bound)? else { return Ok(None) };
+        let Some(policy) = self.cache_policy(&catalog, bound)? else { return Ok(None) };
         // A key lookup at an embedded site is as fast as the cache.
-        let is_quick = matches!(bound.kind, Kind::Keyed(_)) && !lifetime.asks_database;
-        let Some(lives) = own.or(lifetime.of_tables).filter(|_| !is_quick) else { return Ok(None) };
+        let is_quick = matches!(bound.kind, Kind::Keyed(_)) && !policy.reads_external_database;
+        let Some(ttl) = session_ttl.or(policy.table_ttl).filter(|_| !is_quick) else { return Ok(None) };
         let key = Key {
             sql: prepared.sql.clone(),
             params: format!("{:?} {params:?}", bound.param_types),
@@ -254,37 +260,39 @@ impl SqlSession {
             catalog: catalog.version,
         };
         let Some(site) = catalog.service_of(SiteEngine::Redis) else {
-            return Ok(Some(Question { key, lives, server: None }));
+            return Ok(Some(CacheLookup { key, ttl, server: None }));
         };
         // Versions of fragments in external databases restart with the process, so the key includes the incarnation.
-        let run = lifetime.asks_database.then_some(self.engine.cache.run);
-        let text = format!("{} {} {run:?} {key:?}", env!("CARGO_PKG_VERSION"), key.who.zone.name());
-        Ok(Some(Question { key, lives, server: Some((self.engine.outside.services()?.cache(site)?, text)) }))
+        let incarnation = policy.reads_external_database.then_some(self.engine.cache.incarnation);
+        let text = format!("{} {} {incarnation:?} {key:?}", env!("CARGO_PKG_VERSION"), key.who.zone.name());
+        Ok(Some(CacheLookup { key, ttl, server: Some((self.engine.external.services()?.cache(site)?, text)) }))
     }
 
-    fn lifetime(&self, catalog: &Arc<Catalog>, bound: &Bound) -> Result<Option<Lifetime>> {
+    fn cache_policy(&self, catalog: &Arc<Catalog>, bound: &Bound) -> Result<Option<CachePolicy>> {
         if let Some((of, known)) = &*bound.lifetimes.lock()
             && Arc::ptr_eq(of, catalog)
         {
             return Ok(*known);
         }
         let found = match bound.statement.as_ref() {
-            crate::pg::parse::Statement::Sql(ast) if matches!(**ast, Ast::Query(_)) => self.dependence(catalog, ast)?,
+            crate::pg::parse::Statement::Sql(ast) if matches!(**ast, Ast::Query(_)) => {
+                self.query_dependencies(catalog, ast)?
+            }
             _ => None,
         };
-        let lifetime = found.map(|on| {
-            let lives = |id| catalog.cache_ttls.get(id).copied().map(Duration::from_secs);
+        let policy = found.map(|on| {
+            let ttl = |id| catalog.cache_ttls.get(id).copied().map(Duration::from_secs);
             let is_database = |site| catalog.sites.get(site).is_some_and(|site| site.engine != SiteEngine::Embedded);
             let tables = on.tables.iter().filter_map(|id| catalog.tables.get(id));
-            Lifetime {
-                of_tables: on.tables.iter().map(lives).min().flatten(),
-                asks_database: tables
+            CachePolicy {
+                table_ttl: on.tables.iter().map(ttl).min().flatten(),
+                reads_external_database: tables
                     .flat_map(|table| &table.fragments)
                     .flat_map(|fragment| &fragment.replicas)
                     .any(is_database),
             }
         });
-        *bound.lifetimes.lock() = Some((catalog.clone(), lifetime));
-        Ok(lifetime)
+        *bound.lifetimes.lock() = Some((catalog.clone(), policy));
+        Ok(policy)
     }
 }

@@ -3,16 +3,16 @@
 //!
 //! Invariant: malformed data, or the result of a different query, is treated as a cache miss.
 
-use super::cache::{Answer, Rows};
+use super::cache::{CachedResult, CachedRows};
 use atoll_model::{Catalog, RelationId, Row, SiteId};
-use atoll_ports::cluster::{FragmentRef, Version};
+use atoll_ports::cluster::{FragmentRef, FragmentVersion};
 use datafusion::arrow::ipc::reader::StreamReader;
 use datafusion::arrow::ipc::writer::StreamWriter;
 use std::hash::{DefaultHasher, Hasher as _};
 
 /// The entry header: the query key, the creation time, each fragment read with its version, and the rows unless batches
 /// follow.
-type Head = (String, i64, Vec<(RelationId, usize, SiteId, u64)>, Option<Vec<Row>>);
+type EntryHeader = (String, i64, Vec<(RelationId, usize, SiteId, u64)>, Option<Vec<Row>>);
 
 /// Hashes bytes. The hash is the same in every process of the same build.
 pub(super) fn hash(bytes: &[u8]) -> u64 {
@@ -21,19 +21,19 @@ pub(super) fn hash(bytes: &[u8]) -> u64 {
     hasher.finish()
 }
 
-pub(super) fn encode(question: &str, answer: &Answer) -> Option<Vec<u8>> {
-    let read = answer
-        .read
+pub(super) fn encode(key: &str, result: &CachedResult) -> Option<Vec<u8>> {
+    let read = result
+        .fragments
         .iter()
-        .zip(&answer.versions)
-        .map(|(of, version)| (of.table.id, of.at, version.site, version.number));
-    let values = if let Rows::Values(rows) = &answer.rows { Some(rows.clone()) } else { None };
-    let head: Head = (question.to_owned(), answer.made, read.collect(), values);
+        .zip(&result.versions)
+        .map(|(fragment, version)| (fragment.table.id, fragment.at, version.site, version.number));
+    let values = if let CachedRows::Values(rows) = &result.rows { Some(rows.clone()) } else { None };
+    let head: EntryHeader = (key.to_owned(), result.created_at, read.collect(), values);
     let mut bytes = serde_json::to_vec(&head).ok()?;
     // Do not cache the result if JSON does not round-trip its floating-point values.
-    serde_json::from_slice::<Head>(&bytes).ok().filter(|again| *again == head)?;
+    serde_json::from_slice::<EntryHeader>(&bytes).ok().filter(|parsed| *parsed == head)?;
     bytes.push(b'\n');
-    if let Rows::Batches(schema, batches) = &answer.rows {
+    if let CachedRows::Batches(schema, batches) = &result.rows {
         let mut writer = StreamWriter::try_new(&mut bytes, schema).ok()?;
         batches.iter().try_for_each(|batch| writer.write(batch)).and_then(|()| writer.finish()).ok()?;
     }
@@ -41,21 +41,22 @@ pub(super) fn encode(question: &str, answer: &Answer) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-pub(super) fn decode(question: &str, bytes: &[u8], catalog: &Catalog) -> Option<Answer> {
+pub(super) fn decode(key: &str, bytes: &[u8], catalog: &Catalog) -> Option<CachedResult> {
     let (bytes, _) = bytes.split_last_chunk().filter(|(bytes, sum)| hash(bytes).to_le_bytes() == **sum)?;
     let (head, batches) = bytes.split_at(bytes.iter().position(|byte| *byte == b'\n')? + 1);
-    let (_, made, read, values) = serde_json::from_slice::<Head>(head).ok().filter(|head| head.0 == question)?;
+    let (_, created_at, fragments, values) =
+        serde_json::from_slice::<EntryHeader>(head).ok().filter(|head| head.0 == key)?;
     let fragment = |(table, at, site, number)| {
         let table = catalog.tables.get(&table).filter(|table| at < table.fragments.len())?.clone();
-        Some((FragmentRef { table, at }, Version { site, number }))
+        Some((FragmentRef { table, at }, FragmentVersion { site, number }))
     };
-    let (read, versions) = read.into_iter().map(fragment).collect::<Option<_>>()?;
+    let (fragments, versions) = fragments.into_iter().map(fragment).collect::<Option<_>>()?;
     let rows = match values {
-        Some(rows) => Rows::Values(rows),
+        Some(rows) => CachedRows::Values(rows),
         None => {
             let reader = StreamReader::try_new(batches, None).ok()?;
-            Rows::Batches(reader.schema(), reader.collect::<Result<_, _>>().ok()?)
+            CachedRows::Batches(reader.schema(), reader.collect::<Result<_, _>>().ok()?)
         }
     };
-    Some(Answer { rows, read, versions, made, bytes: bytes.len() as u64 })
+    Some(CachedResult { rows, fragments, versions, created_at, bytes: bytes.len() as u64 })
 }

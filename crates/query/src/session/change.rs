@@ -2,8 +2,8 @@
 
 use super::bound::Bound;
 use super::context::StatementContext;
-use super::preparing::same_columns;
-use super::{SqlSession, locking, shared};
+use super::preparing::check_result_types;
+use super::{SqlSession, locking, volatile_ctes};
 use crate::dml;
 use crate::pg::parse::Statement;
 use atoll_model::{Error, Result, Value};
@@ -22,10 +22,10 @@ impl SqlSession {
         params: Vec<Value>,
     ) -> Result<Execution> {
         let cx = self.context(txn, bound, params)?;
-        let (tag, changed) = changed(&cx, bound).await?;
+        let (tag, changed) = run_dml(&cx, bound).await?;
         Ok(match changed.returned {
             Some((columns, rows)) => {
-                same_columns(prepared, columns.iter().map(|c| &c.ty))?;
+                check_result_types(prepared, columns.iter().map(|c| &c.ty))?;
                 Execution::Rows { columns, rows, tag }
             }
             None => Execution::Done { tag, rows: Some(changed.rows) },
@@ -34,20 +34,20 @@ impl SqlSession {
 }
 
 /// Runs a DML statement.
-pub(super) async fn changed(cx: &StatementContext, bound: &Bound) -> Result<(&'static str, dml::Changed)> {
+pub(super) async fn run_dml(cx: &StatementContext, bound: &Bound) -> Result<(&'static str, dml::DmlResult)> {
     let Statement::Sql(ast) = bound.statement.as_ref() else {
         return Err(Error::internal("statement is not INSERT, UPDATE or DELETE"));
     };
     let mut ast = Cow::Borrowed(ast.as_ref());
     // VALUES lists read parameters directly. All other statements need them substituted as literals.
-    if bound.locks || bound.shares || !matches!(*ast, Ast::Insert(_)) {
+    if bound.locks || bound.materializes_ctes || !matches!(*ast, Ast::Insert(_)) {
         dml::params::substitute(ast.to_mut(), &cx.param_types, &cx.params)?;
     }
     if bound.locks {
-        locking::settle_subqueries(cx, ast.to_mut()).await?;
+        locking::materialize_locking_subqueries(cx, ast.to_mut()).await?;
     }
-    if bound.shares {
-        shared::settle(cx, ast.to_mut()).await?;
+    if bound.materializes_ctes {
+        volatile_ctes::materialize_volatile_ctes(cx, ast.to_mut()).await?;
     }
     dml::run(cx, &ast).await
 }

@@ -1,6 +1,6 @@
 //! The context of a running statement: its transaction, the planner states for its catalog, and its parameters.
 
-use super::access::Access;
+use super::access::SessionView;
 use crate::dml::params;
 use crate::pg;
 use crate::read::{self, Engine, Interrupt};
@@ -38,7 +38,7 @@ const ROW: &str = "\u{1}row";
 #[derive(Clone)]
 pub(crate) struct StatementContext {
     pub(crate) engine: Arc<Engine>,
-    pub(crate) access: Arc<Access>,
+    pub(crate) access: Arc<SessionView>,
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) txn: Arc<dyn Transaction>,
     /// The planner state for the transaction's catalog.
@@ -57,7 +57,7 @@ pub(crate) struct StatementContext {
 impl StatementContext {
     /// Returns the session's time zone.
     pub(crate) fn zone(&self) -> &Zone {
-        &self.access.who.zone
+        &self.access.identity.zone
     }
 
     /// Returns the type and value of a parameter, or `None` if the expression is not a parameter.
@@ -77,7 +77,7 @@ impl StatementContext {
     /// # Errors
     /// Returns binding errors, and `NotSupported` for subqueries.
     pub(crate) fn compile(&self, sql: &str, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
-        self.compiled(bind(&self.state, sql, schema, Text::Statement)?, schema)
+        self.to_physical(bind(&self.state, sql, schema, ExprSource::Statement)?, schema)
     }
 
     /// Compiles an expression that is stored in a table definition.
@@ -85,13 +85,13 @@ impl StatementContext {
     /// # Errors
     /// Returns binding errors.
     pub(crate) fn compile_stored(&self, sql: &str, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
-        self.compiled(bind(&self.state, sql, schema, Text::Definition)?, schema)
+        self.to_physical(bind(&self.state, sql, schema, ExprSource::Definition)?, schema)
     }
 
-    fn compiled(&self, expr: Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
+    fn to_physical(&self, expr: Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
         let running;
-        let state = if pg::expression_asks_session(&expr) {
-            running = self.engine.running(&self.state, self.access.clone());
+        let state = if pg::expression_depends_on_session(&expr) {
+            running = self.engine.with_session_access(&self.state, self.access.clone());
             &running
         } else {
             self.state.as_ref()
@@ -108,7 +108,7 @@ impl StatementContext {
         if count == 1 && (sql.contains('$') || sql.to_ascii_lowercase().contains("select")) {
             return self.query_rows(&format!("SELECT {sql}")).await;
         }
-        self.constants(Text::Statement, sql, count)
+        self.constants(ExprSource::Statement, sql, count)
     }
 
     /// Evaluates a column's DEFAULT for `count` rows.
@@ -116,13 +116,13 @@ impl StatementContext {
     /// # Errors
     /// Returns errors from binding or evaluating the expression.
     pub(crate) fn evaluate_default(&self, sql: &str, count: usize) -> Result<(Vec<SqlType>, Vec<Row>)> {
-        self.constants(Text::Definition, sql, count)
+        self.constants(ExprSource::Definition, sql, count)
     }
 
-    fn constants(&self, text: Text, sql: &str, count: usize) -> Result<(Vec<SqlType>, Vec<Row>)> {
+    fn constants(&self, source: ExprSource, sql: &str, count: usize) -> Result<(Vec<SqlType>, Vec<Row>)> {
         let (types, schema) = (vec![SqlType::Int8], rows::schema_of([(ROW, &SqlType::Int8)]));
         let df_schema = DFSchema::try_from(schema.clone()).map_err(read::map_error)?;
-        let expr = self.compiled(bind(&self.state, sql, &df_schema, text)?, &df_schema)?;
+        let expr = self.to_physical(bind(&self.state, sql, &df_schema, source)?, &df_schema)?;
         let numbers: Vec<Row> = (0..count as i64).map(|n| vec![Value::Int8(n)]).collect();
         crate::dml::evaluate(&[expr], &schema, &types, &numbers)
     }
@@ -211,8 +211,8 @@ impl StatementContext {
 
     /// Returns the planner state for executing `plan`. It gives access to the session if the plan's functions need it.
     pub(crate) fn running_state<'s>(&self, state: &'s Arc<SessionState>, plan: &LogicalPlan) -> Cow<'s, SessionState> {
-        if pg::plan_asks_session(plan) {
-            Cow::Owned(self.engine.running(state, self.access.clone()))
+        if pg::plan_depends_on_session(plan) {
+            Cow::Owned(self.engine.with_session_access(state, self.access.clone()))
         } else {
             Cow::Borrowed(state)
         }
@@ -252,28 +252,33 @@ pub(crate) async fn plan(state: &SessionState, ast: Ast) -> Result<LogicalPlan> 
 /// # Errors
 /// Returns binding errors, and `NotSupported` for subqueries.
 pub(crate) fn compile(state: &SessionState, sql: &str, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
-    let expr = bind(state, sql, schema, Text::Statement)?;
+    let expr = bind(state, sql, schema, ExprSource::Statement)?;
     state.create_physical_expr(expr, schema).map_err(read::map_error)
 }
 
 /// The origin of an expression's text, which determines the time zone of its literals. See [`pg::zones`].
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Text {
+enum ExprSource {
     Statement,
     Definition,
 }
 
-fn bind(state: &SessionState, sql: &str, schema: &DFSchema, text: Text) -> Result<Expr> {
+fn bind(state: &SessionState, sql: &str, schema: &DFSchema, source: ExprSource) -> Result<Expr> {
     let expr = pg::parse_expression(sql)?;
     let expr = state.create_logical_expr_from_sql_expr(expr, schema).map_err(read::map_error)?;
-    analyzed(state, expr, schema, text).map_err(read::map_error)
+    analyze_expr(state, expr, schema, source).map_err(read::map_error)
 }
 
 /// Runs the analyzer on an expression, as for a query. This coerces types and adds overflow checks to arithmetic.
-fn analyzed(state: &SessionState, expr: Expr, schema: &DFSchema, text: Text) -> datafusion::common::Result<Expr> {
+fn analyze_expr(
+    state: &SessionState,
+    expr: Expr,
+    schema: &DFSchema,
+    source: ExprSource,
+) -> datafusion::common::Result<Expr> {
     let rows = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema: Arc::new(schema.clone()) });
     let plan = LogicalPlanBuilder::from(rows).project([expr])?.build()?;
-    let plan = if text == Text::Definition { pg::zones::stored(plan)? } else { plan };
+    let plan = if source == ExprSource::Definition { pg::zones::resolve_stored_literals(plan)? } else { plan };
     match state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {})? {
         LogicalPlan::Projection(projection) if projection.expr.len() == 1 => {
             Ok(projection.expr.into_iter().next().expect("the projection has exactly one expression").unalias())

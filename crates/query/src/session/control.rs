@@ -1,7 +1,7 @@
 //! Statements that bypass the planner: transaction control, settings and prepared statements.
 
 use super::bound::Bound;
-use super::listed::Named;
+use super::session_views::NamedStatement;
 use super::set::apply_modes;
 use super::settings::{self, Settings};
 use super::{SqlSession, text_rows};
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of statements that one session can create with PREPARE.
-const MAX_NAMED: usize = 4096;
+const MAX_PREPARED_STATEMENTS: usize = 4096;
 
 /// Returns true if this module executes the given sqlparser statement.
 pub(crate) fn is_control(ast: &Ast) -> bool {
@@ -68,7 +68,7 @@ pub(super) fn is_brief(statement: &Statement) -> bool {
 }
 
 /// Returns true if this module executes the given statement from Atoll's own grammar.
-pub(crate) fn is_own_control(statement: &Statement) -> bool {
+pub(crate) fn is_atoll_control(statement: &Statement) -> bool {
     matches!(
         statement,
         Statement::Vacuum { .. }
@@ -87,7 +87,7 @@ pub(crate) fn is_own_control(statement: &Statement) -> bool {
 }
 
 /// Returns the result columns of a control statement from Atoll's own grammar.
-pub(crate) fn own_columns(statement: &Statement) -> Vec<ResultColumn> {
+pub(crate) fn atoll_control_columns(statement: &Statement) -> Vec<ResultColumn> {
     match statement {
         Statement::Verify { .. } => super::verify::columns(),
         Statement::Splitting(statement) => super::splits::columns(statement),
@@ -100,7 +100,7 @@ pub(crate) fn show_columns(variable: &[Ident]) -> Vec<ResultColumn> {
     let text = |name: &str| ResultColumn::new(name, SqlType::Text);
     match setting_name(variable).as_str() {
         "all" => vec![text("name"), text("setting"), text("description")],
-        name => vec![text(&Settings::shown_name(name))],
+        name => vec![text(&Settings::display_name(name))],
     }
 }
 
@@ -120,7 +120,7 @@ impl SqlSession {
     ///
     /// # Errors
     /// `UndefinedTable` for the first missing table.
-    fn known_tables(&self, tables: &[String]) -> Result<()> {
+    fn check_tables_exist(&self, tables: &[String]) -> Result<()> {
         let catalog = self.catalog();
         match tables.iter().find(|name| !catalog.names.contains_key(*name)) {
             None => Ok(()),
@@ -134,16 +134,16 @@ impl SqlSession {
         let ast = match bound.statement.as_ref() {
             Statement::Sql(ast) => ast.as_ref(),
             Statement::Verify { tables } => {
-                self.not_failed()?;
+                self.check_not_failed()?;
                 let catalog = self.catalog();
                 return self.verify(tables.as_deref(), &catalog);
             }
-            other if is_own_control(other) => {
-                self.not_failed()?;
+            other if is_atoll_control(other) => {
+                self.check_not_failed()?;
                 // VACUUM, ANALYZE and CHECKPOINT are no-ops. The store collects old versions continuously, and every
                 // commit updates the statistics and is durable.
                 return match other {
-                    Statement::Vacuum { tables, .. } => self.known_tables(tables).and_then(|()| done("VACUUM")),
+                    Statement::Vacuum { tables, .. } => self.check_tables_exist(tables).and_then(|()| done("VACUUM")),
                     Statement::MoveFragment { .. } | Statement::CancelMove { .. } => self.move_fragment(other).await,
                     Statement::SetConstraints { names, deferred } => {
                         if !self.is_in_block() {
@@ -159,7 +159,7 @@ impl SqlSession {
                     Statement::Repair(repair) => self.repair(repair).await,
                     Statement::AddNode(address) => self.add_node(address).await,
                     Statement::Rebalance(order) => self.rebalance(*order).await,
-                    Statement::Analyze { tables } => self.known_tables(tables).and_then(|()| done("ANALYZE")),
+                    Statement::Analyze { tables } => self.check_tables_exist(tables).and_then(|()| done("ANALYZE")),
                     Statement::CreateExtension => done("CREATE EXTENSION"),
                     _ => done("CHECKPOINT"),
                 };
@@ -167,7 +167,7 @@ impl SqlSession {
             _ => return Err(Error::internal("statement is not a control statement")),
         };
         if !matches!(ast, Ast::Commit { .. } | Ast::Rollback { .. }) {
-            self.not_failed()?;
+            self.check_not_failed()?;
         }
         match ast {
             Ast::StartTransaction { modes, begin, .. } => {
@@ -175,36 +175,36 @@ impl SqlSession {
                 done(if *begin { "BEGIN" } else { "START TRANSACTION" })
             }
             Ast::Commit { chain, .. } => {
-                self.block_or_notice(*chain, "COMMIT")?;
+                self.warn_outside_block(*chain, "COMMIT")?;
                 let options = self.block_options;
                 // Materialize cursors first, because those declared WITH HOLD outlive the transaction.
                 if !self.current.is_failed() {
-                    self.keep_cursors().await?;
+                    self.materialize_cursors().await?;
                 }
-                self.take_over_settings();
+                self.apply_pending_settings();
                 let committed = self.commit().await;
-                self.ended(matches!(committed, Ok(true))).await;
+                self.after_transaction_end(matches!(committed, Ok(true))).await;
                 let committed = committed?;
                 self.chain(*chain, options);
                 done(if committed { "COMMIT" } else { "ROLLBACK" })
             }
             Ast::Rollback { chain, savepoint: None } => {
-                self.block_or_notice(*chain, "ROLLBACK")?;
+                self.warn_outside_block(*chain, "ROLLBACK")?;
                 let options = self.block_options;
                 self.current.rollback();
-                self.ended(false).await;
+                self.after_transaction_end(false).await;
                 self.chain(*chain, options);
                 done("ROLLBACK")
             }
             Ast::Rollback { savepoint: Some(name), .. } => {
                 if !self.current.is_failed() {
-                    self.keep_cursors().await?;
+                    self.materialize_cursors().await?;
                 }
                 let (at, settings) = self.current.rollback_to(&fold(name))?;
                 self.pending_settings.lock().clear();
                 Arc::make_mut(&mut self.settings).restore(&settings);
                 self.end_cursors_since(at);
-                self.advisory.return_to(at).await;
+                self.advisory.rollback_to_savepoint(at).await;
                 done("ROLLBACK")
             }
             Ast::Savepoint { name } => {
@@ -247,8 +247,8 @@ impl SqlSession {
                         self.set_role(None, false)?;
                         self.advisory.call(AdvisoryCall::UnlockAll, 0, Duration::ZERO).await?;
                         Arc::make_mut(&mut self.settings).reset();
-                        self.named = Arc::default();
-                        self.sent = Arc::default();
+                        self.sql_prepared = Arc::default();
+                        self.protocol_prepared = Arc::default();
                         self.cursors.clear();
                         *self.sequences.lock() = super::SequenceValues::default();
                         done("DISCARD ALL")
@@ -264,16 +264,16 @@ impl SqlSession {
             }
             Ast::Prepare { name, data_types, statement } => {
                 let name = fold(name);
-                if self.named.contains_key(&name) {
+                if self.sql_prepared.contains_key(&name) {
                     return Err(Error::new(
                         ErrorKind::DuplicatePrepared,
                         format!("prepared statement \"{name}\" already exists"),
                     ));
                 }
-                if self.named.len() >= MAX_NAMED {
+                if self.sql_prepared.len() >= MAX_PREPARED_STATEMENTS {
                     return Err(Error::new(
                         ErrorKind::ProgramLimit,
-                        format!("session cannot have more than {MAX_NAMED} prepared statements"),
+                        format!("session cannot have more than {MAX_PREPARED_STATEMENTS} prepared statements"),
                     )
                     .hint("Use DEALLOCATE to remove statements that are no longer needed."));
                 }
@@ -281,12 +281,12 @@ impl SqlSession {
                     data_types.iter().map(|t| crate::ddl::sql_type(t).map(Some)).collect::<Result<Vec<_>>>()?;
                 let inner = Arc::new(Statement::Sql(statement.clone()));
                 let prepared = self.bind(statement.to_string().into(), inner, &declared).await?;
-                Arc::make_mut(&mut self.named).insert(name, Named::new(prepared, sql.clone()));
+                Arc::make_mut(&mut self.sql_prepared).insert(name, NamedStatement::new(prepared, sql.clone()));
                 done("PREPARE")
             }
             Ast::Execute { name: Some(name), parameters, .. } => {
                 let name = name.0.last().and_then(|p| p.as_ident()).map(fold).unwrap_or_default();
-                let Some(prepared) = self.named.get(&name).map(|named| named.prepared.clone()) else {
+                let Some(prepared) = self.sql_prepared.get(&name).map(|named| named.prepared.clone()) else {
                     return Err(Error::new(
                         ErrorKind::InvalidStatementName,
                         format!("prepared statement \"{name}\" does not exist"),
@@ -297,12 +297,12 @@ impl SqlSession {
             }
             Ast::Deallocate { name, .. } => {
                 if name.quote_style.is_none() && name.value.eq_ignore_ascii_case("all") {
-                    self.named = Arc::default();
-                    self.sent = Arc::default();
+                    self.sql_prepared = Arc::default();
+                    self.protocol_prepared = Arc::default();
                     return done("DEALLOCATE ALL");
                 }
                 let name = fold(name);
-                if Arc::make_mut(&mut self.named).remove(&name).is_none() {
+                if Arc::make_mut(&mut self.sql_prepared).remove(&name).is_none() {
                     return Err(Error::new(
                         ErrorKind::InvalidStatementName,
                         format!("prepared statement \"{name}\" does not exist"),
@@ -347,7 +347,7 @@ impl SqlSession {
                 Some(typed) => typed,
                 None => {
                     // Reject subqueries, because privileges on their tables have not been checked.
-                    crate::ddl::refuse_subqueries(expr, "EXECUTE parameter")?;
+                    crate::ddl::reject_subqueries(expr, "EXECUTE parameter")?;
                     let txn = self.transaction()?;
                     let cx = self.context(&txn, bound, values.to_vec())?;
                     let (mut from, mut rows) = cx.evaluate_constant(&expr.to_string(), 1).await?;
@@ -359,7 +359,7 @@ impl SqlSession {
         Ok(params)
     }
 
-    fn block_or_notice(&mut self, chain: bool, what: &str) -> Result<()> {
+    fn warn_outside_block(&mut self, chain: bool, what: &str) -> Result<()> {
         if !self.current.is_explicit() {
             if chain {
                 return Err(Error::new(
@@ -396,12 +396,12 @@ impl SqlSession {
             return Err(Error::unsupported("LOCK TABLE ... NOWAIT is not supported")
                 .hint("Use SET LOCAL lock_timeout before LOCK TABLE."));
         }
-        let wanted = match lock.lock_mode {
+        let lock_kind = match lock.lock_mode {
             Some(LockTableMode::AccessShare | LockTableMode::RowShare) => None,
             Some(LockTableMode::RowExclusive) => Some(TableLock::Write),
             _ => Some(TableLock::Exclusive),
         };
-        self.keep_cursors().await?;
+        self.materialize_cursors().await?;
         let txn = self.transaction()?;
         txn.begin_statement().await?;
         self.authorize(bound, txn.catalog())?;
@@ -417,8 +417,8 @@ impl SqlSession {
                     return Err(Error::new(ErrorKind::UndefinedTable, format!("relation \"{name}\" does not exist")));
                 }
             };
-            if let Some(wanted) = wanted {
-                txn.lock_table(table, wanted).await?;
+            if let Some(lock_kind) = lock_kind {
+                txn.lock_table(table, lock_kind).await?;
             }
         }
         Ok(Execution::Done { tag: "LOCK TABLE", rows: None })
@@ -439,7 +439,7 @@ impl SqlSession {
     }
 
     fn show(&mut self, variable: &[Ident]) -> Result<Execution> {
-        self.take_over_clock();
+        self.apply_clock_changes();
         let name = setting_name(variable);
         let begun = self.current.txn().map(|txn| txn.options());
         let options = begun.or(self.block_options).unwrap_or_else(|| self.options());
@@ -451,11 +451,11 @@ impl SqlSession {
             let rows = self.settings.all().map(row).collect();
             return Ok(Execution::Rows { columns: show_columns(variable), rows, tag: "SHOW" });
         }
-        let told = super::leaderless::shown(&name, &self.clock, &*self.engine.cluster);
-        if let Some(value) = told.or_else(|| settings::mode(&options, &name).map(str::to_owned)) {
+        let special = super::leaderless::clock_setting(&name, &self.clock, &*self.engine.cluster);
+        if let Some(value) = special.or_else(|| settings::mode(&options, &name).map(str::to_owned)) {
             return Ok(text_rows(&name, vec![value], "SHOW"));
         }
-        Ok(text_rows(&Settings::shown_name(&name), vec![self.settings.get(&name)?.to_owned()], "SHOW"))
+        Ok(text_rows(&Settings::display_name(&name), vec![self.settings.get(&name)?.to_owned()], "SHOW"))
     }
 }
 

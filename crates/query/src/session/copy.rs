@@ -52,7 +52,7 @@ impl SqlSession {
                 options,
                 columns: columns_of(&schema)?,
                 schema,
-                stream: self.guard(stream),
+                stream: self.make_cancellable(stream),
             });
         }
         let CopySource::Table { table_name, columns } = source else {

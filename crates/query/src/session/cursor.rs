@@ -23,7 +23,7 @@ use std::sync::Arc;
 const MAX_CURSORS: usize = 256;
 
 /// Maximum bytes that one cursor may materialize when other statements run.
-const MAX_KEPT_BYTES: usize = 256 << 20;
+const MAX_MATERIALIZED_BYTES: usize = 256 << 20;
 
 /// A session's cursors, by name.
 pub(crate) type Cursors = HashMap<String, Cursor>;
@@ -33,15 +33,15 @@ pub(crate) struct Cursor {
     /// The text of the DECLARE statement.
     pub(super) sql: Arc<str>,
     /// The declaration time in microseconds since the Unix epoch.
-    pub(super) since: i64,
+    pub(super) declared_at: i64,
     /// True for a BINARY cursor, whose values are sent in binary format.
     pub(super) binary: bool,
     columns: Vec<ResultColumn>,
     schema: SchemaRef,
     /// Rows that were read but not yet fetched.
-    ahead: VecDeque<RecordBatch>,
+    buffered: VecDeque<RecordBatch>,
     /// The stream of unread rows, or `None` if it is exhausted.
-    rest: Option<BatchStream>,
+    unread: Option<BatchStream>,
     /// True for WITH HOLD, which lets the cursor outlive its transaction.
     pub(super) hold: bool,
     /// True once the declaring transaction has committed.
@@ -60,7 +60,7 @@ impl Cursor {
     async fn fetch(&mut self, mut count: usize) -> Result<Vec<RecordBatch>> {
         let mut out = vec![];
         while count > 0 {
-            let batch = match self.ahead.pop_front() {
+            let batch = match self.buffered.pop_front() {
                 Some(batch) => batch,
                 None => match self.next().await? {
                     Some(batch) => batch,
@@ -70,7 +70,7 @@ impl Cursor {
             let taken = batch.num_rows().min(count);
             count -= taken;
             if taken < batch.num_rows() {
-                self.ahead.push_front(batch.slice(taken, batch.num_rows() - taken));
+                self.buffered.push_front(batch.slice(taken, batch.num_rows() - taken));
             }
             out.push(batch.slice(0, taken));
         }
@@ -78,33 +78,33 @@ impl Cursor {
     }
 
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
-        let Some(rest) = &mut self.rest else { return Ok(None) };
+        let Some(rest) = &mut self.unread else { return Ok(None) };
         let batch = rest.try_next().await?;
         if batch.is_none() {
-            self.rest = None;
+            self.unread = None;
         }
         Ok(batch)
     }
 
     /// Reads all remaining rows into memory, so that later changes are not visible.
-    async fn keep(&mut self) -> Result<()> {
-        let mut bytes: usize = self.ahead.iter().map(RecordBatch::get_array_memory_size).sum();
+    async fn materialize(&mut self) -> Result<()> {
+        let mut bytes: usize = self.buffered.iter().map(RecordBatch::get_array_memory_size).sum();
         while let Some(batch) = self.next().await? {
             bytes += batch.get_array_memory_size();
-            if bytes > MAX_KEPT_BYTES {
+            if bytes > MAX_MATERIALIZED_BYTES {
                 return Err(Error::new(
                     ErrorKind::ProgramLimit,
                     "cannot run another statement while a cursor has too many unfetched rows",
                 )
                 .hint("Fetch the cursor's rows first, or read and write in different sessions."));
             }
-            self.ahead.push_back(batch);
+            self.buffered.push_back(batch);
         }
         Ok(())
     }
 }
 
-fn undefined(name: &str) -> Error {
+fn undefined_cursor(name: &str) -> Error {
     Error::new(ErrorKind::InvalidCursorName, format!("cursor \"{name}\" does not exist"))
 }
 
@@ -151,7 +151,7 @@ impl SqlSession {
                 format!("session cannot have more than {MAX_CURSORS} cursors"),
             ));
         }
-        self.keep_cursors().await?;
+        self.materialize_cursors().await?;
         let txn = self.transaction()?;
         txn.begin_statement().await?;
         self.authorize(declaration, txn.catalog())?;
@@ -175,15 +175,15 @@ impl SqlSession {
         };
         let columns = bound::columns_of(&schema)?;
         let depth = self.current.savepoints();
-        let (sql, since, binary) = (sql.clone(), crate::clock::now(), *binary == Some(true));
+        let (sql, declared_at, binary) = (sql.clone(), crate::clock::now(), *binary == Some(true));
         let cursor = Cursor {
             sql,
-            since,
+            declared_at,
             binary,
             columns,
             schema,
-            ahead: VecDeque::new(),
-            rest: Some(stream),
+            buffered: VecDeque::new(),
+            unread: Some(stream),
             hold,
             held: false,
             depth,
@@ -191,19 +191,19 @@ impl SqlSession {
         self.cursors.insert(name, cursor);
         if hold && !self.current.is_explicit() {
             // The cursor's transaction ends with this statement.
-            self.keep_cursors().await?;
+            self.materialize_cursors().await?;
         }
         Ok(Execution::Done { tag: "DECLARE CURSOR", rows: None })
     }
 
     pub(super) async fn fetch(&mut self, name: &Ident, direction: &FetchDirection) -> Result<Execution> {
         let name = fold(name);
-        let cursor = self.cursors.get_mut(&name).ok_or_else(|| undefined(&name))?;
+        let cursor = self.cursors.get_mut(&name).ok_or_else(|| undefined_cursor(&name))?;
         let count = match direction {
             FetchDirection::Next | FetchDirection::Forward { limit: None } => 1,
             FetchDirection::All | FetchDirection::ForwardAll => usize::MAX,
-            FetchDirection::Count { limit } | FetchDirection::Forward { limit: Some(limit) } => number(limit)?,
-            FetchDirection::Relative { limit } if number(limit)? == 1 => 1,
+            FetchDirection::Count { limit } | FetchDirection::Forward { limit: Some(limit) } => parse_row_count(limit)?,
+            FetchDirection::Relative { limit } if parse_row_count(limit)? == 1 => 1,
             _ => {
                 return Err(Error::new(ErrorKind::NotInPrerequisiteState, "cursor can only scan forward")
                     .hint("All cursors in Atoll are NO SCROLL."));
@@ -212,16 +212,16 @@ impl SqlSession {
         let columns = cursor.columns.clone();
         let schema = cursor.schema.clone();
         let stream = if count == usize::MAX {
-            let ahead: Vec<Result<RecordBatch>> = cursor.ahead.drain(..).map(Ok).collect();
-            let ahead = futures::stream::iter(ahead);
-            match cursor.rest.take() {
-                Some(rest) => ahead.chain(rest).boxed(),
-                None => ahead.boxed(),
+            let buffered: Vec<Result<RecordBatch>> = cursor.buffered.drain(..).map(Ok).collect();
+            let buffered = futures::stream::iter(buffered);
+            match cursor.unread.take() {
+                Some(rest) => buffered.chain(rest).boxed(),
+                None => buffered.boxed(),
             }
         } else {
             futures::stream::iter(cursor.fetch(count).await?.into_iter().map(Ok)).boxed()
         };
-        Ok(Execution::Batches { columns, schema, stream: self.guard(stream), tag: "FETCH" })
+        Ok(Execution::Batches { columns, schema, stream: self.make_cancellable(stream), tag: "FETCH" })
     }
 
     /// Executes CLOSE. `None` closes all cursors.
@@ -229,7 +229,7 @@ impl SqlSession {
         match name.map(fold) {
             None => self.cursors.clear(),
             Some(name) => {
-                self.cursors.remove(&name).ok_or_else(|| undefined(&name))?;
+                self.cursors.remove(&name).ok_or_else(|| undefined_cursor(&name))?;
             }
         }
         Ok(Execution::Done { tag: if name.is_none() { "CLOSE CURSOR ALL" } else { "CLOSE CURSOR" }, rows: None })
@@ -241,9 +241,9 @@ impl SqlSession {
     }
 
     /// Materializes all open cursors, so that later statements cannot affect them.
-    pub(super) async fn keep_cursors(&mut self) -> Result<()> {
-        for cursor in self.cursors.values_mut().filter(|c| c.rest.is_some()) {
-            cursor.keep().await?;
+    pub(super) async fn materialize_cursors(&mut self) -> Result<()> {
+        for cursor in self.cursors.values_mut().filter(|c| c.unread.is_some()) {
+            cursor.materialize().await?;
         }
         Ok(())
     }
@@ -262,12 +262,12 @@ impl SqlSession {
     }
 
     /// Returns an error if the current transaction has failed.
-    pub(super) fn not_failed(&self) -> Result<()> {
+    pub(super) fn check_not_failed(&self) -> Result<()> {
         if self.current.is_failed() { Err(transaction::failed()) } else { Ok(()) }
     }
 }
 
-fn number(value: &ValueWithSpan) -> Result<usize> {
+fn parse_row_count(value: &ValueWithSpan) -> Result<usize> {
     match &value.value {
         Literal::Number(n, _) => n
             .parse()

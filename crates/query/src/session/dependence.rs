@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// The relations that a query reads, directly or through views.
 #[derive(Default)]
-pub(crate) struct Dependence {
+pub(crate) struct QueryDependencies {
     pub(crate) tables: BTreeSet<RelationId>,
     pub(crate) views: BTreeSet<RelationId>,
 }
@@ -19,14 +19,14 @@ pub(crate) struct Dependence {
 impl SqlSession {
     /// Returns the relations that determine a query's result. Returns `None` if the result may also depend on something
     /// else, such as the time, the session, random values or a system view.
-    pub(crate) fn dependence(&self, catalog: &Arc<Catalog>, query: &Ast) -> Result<Option<Dependence>> {
+    pub(crate) fn query_dependencies(&self, catalog: &Arc<Catalog>, query: &Ast) -> Result<Option<QueryDependencies>> {
         let state = self.state(catalog, false)?;
-        let (mut found, mut views) = (Dependence::default(), vec![]);
-        if !see(&state, catalog, query, &mut found, &mut views) {
+        let (mut found, mut views) = (QueryDependencies::default(), vec![]);
+        if !collect_dependencies(&state, catalog, query, &mut found, &mut views) {
             return Ok(None);
         }
         while let Some(view) = views.pop().and_then(|id| catalog.views.get(&id)) {
-            if !see(&state, catalog, &pg::parse_one(&view.query)?, &mut found, &mut views) {
+            if !collect_dependencies(&state, catalog, &pg::parse_one(&view.query)?, &mut found, &mut views) {
                 return Ok(None);
             }
         }
@@ -35,40 +35,40 @@ impl SqlSession {
 }
 
 /// Collects the relations that a query references. Returns true if its result depends on nothing else.
-fn see(
+fn collect_dependencies(
     state: &SessionState,
     catalog: &Catalog,
     query: &Ast,
-    found: &mut Dependence,
+    found: &mut QueryDependencies,
     views: &mut Vec<RelationId>,
 ) -> bool {
-    let is_settled = |name: &str| {
+    let is_immutable = |name: &str| {
         let scalar = state.scalar_functions().get(name);
         scalar.map_or_else(
             || state.aggregate_functions().contains_key(name) || state.window_functions().contains_key(name),
             |function| function.signature().volatility == Volatility::Immutable,
         )
     };
-    let changes = syntax::any_expression(query, |e| match e {
+    let is_mutable = syntax::any_expression(query, |e| match e {
         Expr::Function(function) => {
             let name = function.name.0.last().and_then(|part| part.as_ident()).map(syntax::fold);
-            !name.is_some_and(|name| is_settled(&name))
+            !name.is_some_and(|name| is_immutable(&name))
         }
         // Relative time literals such as 'today'.
-        Expr::Value(value) => value.value.clone().into_string().is_some_and(|text| tells_time(&text)),
-        Expr::TypedString(typed) => typed.value.value.clone().into_string().is_some_and(|text| tells_time(&text)),
+        Expr::Value(value) => value.value.clone().into_string().is_some_and(|text| is_relative_time(&text)),
+        Expr::TypedString(typed) => typed.value.value.clone().into_string().is_some_and(|text| is_relative_time(&text)),
         _ => false,
     });
     let mut defined = vec![];
     if let Ast::Query(query) = query {
         ddl::collect_ctes(query, &mut defined);
     }
-    let mut others = false;
+    let mut has_other_inputs = false;
     syntax::relations(query, |name| match names::relation(name) {
         Ok(name) => match (catalog.table(&name), catalog.view(&name)) {
             (Some(table), _) => {
                 found.tables.insert(table.id);
-                others |= catalog.at_broker(table.id).is_some();
+                has_other_inputs |= catalog.broker_topic(table.id).is_some();
             }
             (None, Some(view)) => {
                 if found.views.insert(view.id) {
@@ -77,14 +77,14 @@ fn see(
             }
             // A WITH name can shadow a relation that its own query reads, so a name that matches a relation always
             // counts as one.
-            (None, None) => others |= !defined.contains(&name) || name.starts_with("pg_"),
+            (None, None) => has_other_inputs |= !defined.contains(&name) || name.starts_with("pg_"),
         },
-        Err(_) => others = true,
+        Err(_) => has_other_inputs = true,
     });
-    !changes && !others
+    !is_mutable && !has_other_inputs
 }
 
 /// Returns true if the text is a relative time literal, whose meaning changes over time.
-pub(super) fn tells_time(text: &str) -> bool {
+pub(super) fn is_relative_time(text: &str) -> bool {
     ["now", "today", "tomorrow", "yesterday"].iter().any(|word| text.trim().eq_ignore_ascii_case(word))
 }

@@ -21,9 +21,9 @@ impl SqlSession {
                     Statement::Sql(ast) => match ast.as_ref() {
                         Ast::Query(query) => dml::changes_rows(query),
                         Ast::Insert(_) | Ast::Update(_) | Ast::Delete(_) => true,
-                        _ => return Err(neither()),
+                        _ => return Err(unsupported_statement()),
                     },
-                    _ => return Err(neither()),
+                    _ => return Err(unsupported_statement()),
                 };
                 if changes && endpoint.method == Method::Get {
                     // Web pages can make browsers send GET requests without the user's consent.
@@ -39,6 +39,6 @@ impl SqlSession {
     }
 }
 
-fn neither() -> Error {
+fn unsupported_statement() -> Error {
     Error::unsupported("endpoints only support queries, INSERT, UPDATE and DELETE")
 }

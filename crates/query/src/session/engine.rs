@@ -1,24 +1,26 @@
 //! The SQL engine that the listeners connect to.
 
 use super::activity::Sessions;
-use super::advisory::Advisory;
-use super::cache::Cache;
-use super::partials::Partials;
-use super::plans::Plans;
+use super::advisory::AdvisoryLocks;
+use super::cache::ResultCache;
+use super::partials::PartialAggregateCache;
+use super::plans::PlanCache;
 use super::settings::Settings;
-use super::tallies::Tallies;
-use super::transaction::Current;
+use super::statement_stats::StatementStats;
+use super::transaction::CurrentTransaction;
 use super::{SequenceValues, SqlSession};
-use crate::broker::Outside;
+use crate::broker::ExternalServices;
 use crate::jobs::{self, Jobs};
-use crate::privileges::{Authority, Identity};
+use crate::privileges::{Identity, SuperuserCache};
 use crate::read::{Engine, Workspace};
 use atoll_macros::dyn_async;
 use atoll_model::{Blob, Catalog, CatalogVersion, Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::Cluster;
 use atoll_ports::objects::ObjectStore;
 use atoll_ports::services::Services;
-use atoll_ports::session::{Canceller, ConsumerMetrics, Credentials, Database, Notice, Objects, Session, Startup};
+use atoll_ports::session::{
+    Canceller, ConsumerMetrics, Credentials, Database, Notice, ObjectStoreRef, Session, Startup,
+};
 use datafusion::execution::SessionState;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -38,9 +40,9 @@ pub struct EngineOptions {
     /// The default for `synchronous_commit`.
     pub synchronous_commit: bool,
     /// Maximum number of bound statements in the shared plan cache.
-    pub plans: usize,
+    pub plan_cache_size: usize,
     /// Capacity of the result cache in bytes.
-    pub answers: u64,
+    pub result_cache_bytes: u64,
     /// True if statement statistics are collected.
     pub statistics: bool,
 }
@@ -52,49 +54,51 @@ type StateKey = (usize, bool, Identity);
 type StartupKey = (CatalogVersion, String, Option<String>, Vec<(String, String)>);
 
 /// State shared by all sessions.
-pub(crate) struct Shared {
+pub(crate) struct EngineShared {
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) jobs: Jobs,
-    pub(crate) outside: Outside,
+    pub(crate) external: ExternalServices,
     /// The runtime for long-running work.
     pub(super) workers: OnceLock<Handle>,
-    pub(super) partials: Partials,
+    pub(super) partials: PartialAggregateCache,
     pub(super) read: Arc<Engine>,
-    pub(super) plans: Plans,
-    pub(super) cache: Cache,
+    pub(super) plans: PlanCache,
+    pub(super) cache: ResultCache,
     pub(super) sessions: Sessions,
-    pub(crate) tallies: Arc<Tallies>,
+    pub(crate) tallies: Arc<StatementStats>,
     options: EngineOptions,
     /// Cached initial settings for sessions, because every HTTP request opens one.
-    first_settings: moka::sync::Cache<StartupKey, Arc<Settings>>,
+    initial_settings: moka::sync::Cache<StartupKey, Arc<Settings>>,
     /// Cached planner states. The value keeps the catalog alive, so that its address stays unique as a key.
     states: moka::sync::Cache<StateKey, (Arc<Catalog>, Arc<SessionState>)>,
 }
 
-impl Shared {
+impl EngineShared {
     /// Returns the object store that holds blob data.
     ///
     /// # Errors
     /// `NotSupported`, `InvalidParameterValue`, `UndefinedObject`.
-    pub(crate) fn objects(&self, of: Objects<'_>) -> Result<Arc<dyn ObjectStore>> {
-        let services = self.outside.services()?;
+    pub(crate) fn objects(&self, location: ObjectStoreRef<'_>) -> Result<Arc<dyn ObjectStore>> {
+        let services = self.external.services()?;
         let catalog = self.cluster.catalog();
-        let known = catalog.object_store();
-        match of {
-            Objects::At(None) if !self.cluster.nodes().is_empty() => {
+        let object_site = catalog.object_store();
+        match location {
+            ObjectStoreRef::Site(None) if !self.cluster.nodes().is_empty() => {
                 // Blobs in local files would not be accessible to the other nodes.
                 Err(Error::unsupported("storing blobs in a cluster requires an object store").hint(
                     "Create one with CREATE SITE media ENGINE s3 OPTIONS (url 'https://host/bucket', access_key '...', \
 secret_key '...').",
                 ))
             }
-            Objects::At(site) => services.objects(site),
-            Objects::Of(Blob { site: None, .. }) => services.objects(None),
-            Objects::Of(Blob { site: Some(name), .. }) => match known.filter(|site| site.name == *name) {
-                Some(site) => services.objects(Some(site)),
-                None => Err(Error::new(ErrorKind::UndefinedObject, format!("site \"{name}\" does not exist"))
-                    .detail("The blob's data is stored at that site.")),
-            },
+            ObjectStoreRef::Site(site) => services.objects(site),
+            ObjectStoreRef::Blob(Blob { site: None, .. }) => services.objects(None),
+            ObjectStoreRef::Blob(Blob { site: Some(name), .. }) => {
+                match object_site.filter(|site| site.name == *name) {
+                    Some(site) => services.objects(Some(site)),
+                    None => Err(Error::new(ErrorKind::UndefinedObject, format!("site \"{name}\" does not exist"))
+                        .detail("The blob's data is stored at that site.")),
+                }
+            }
         }
     }
 
@@ -109,17 +113,17 @@ secret_key '...').",
             return Ok(state);
         }
         let mut state = self.read.session_state(catalog, show_hidden, session.identity())?;
-        state.config_mut().set_extension(Arc::new(self.outside.clone()));
+        state.config_mut().set_extension(Arc::new(self.external.clone()));
         let state = Arc::new(state);
         self.states.insert(key, (catalog.clone(), state.clone()));
         Ok(state)
     }
 }
 
-impl Shared {
+impl EngineShared {
     fn settings_of(&self, user: &str, superuser: bool) -> Settings {
         let mut settings = Settings::new(self.options.lock_timeout, self.options.synchronous_commit);
-        settings.connected(user, superuser);
+        settings.set_session_user(user, superuser);
         settings
     }
 
@@ -131,27 +135,27 @@ impl Shared {
         notices: Vec<Notice>,
     ) -> Box<SqlSession> {
         let canceller = Arc::new(Canceller::default());
-        let listed = self.sessions.enter(process_id, user, &settings, &canceller);
+        let activity = self.sessions.register(process_id, user, &settings, &canceller);
         Box::new(SqlSession {
             clock: Arc::default(),
             engine: self.clone(),
-            authority: Authority::default(),
+            authority: SuperuserCache::default(),
             process_id,
             settings,
             pending_settings: Arc::default(),
             settings_before: None,
-            current: Current::default(),
+            current: CurrentTransaction::default(),
             block_options: None,
             is_implicit_block: false,
-            named: Arc::default(),
-            sent: Arc::default(),
+            sql_prepared: Arc::default(),
+            protocol_prepared: Arc::default(),
             cursors: HashMap::new(),
             sequences: Arc::new(Mutex::new(SequenceValues::default())),
-            advisory: Arc::new(Advisory::new(self.cluster.clone())),
+            advisory: Arc::new(AdvisoryLocks::new(self.cluster.clone())),
             canceller,
-            listed,
+            activity,
             notices,
-            used: Arc::default(),
+            replica_usage: Arc::default(),
             forwarded: Default::default(),
         })
     }
@@ -160,7 +164,7 @@ impl Shared {
     ///
     /// # Errors
     /// `Internal`.
-    pub(crate) fn own_session(
+    pub(crate) fn internal_session(
         self: &Arc<Self>,
         role: &str,
         relation: RelationId,
@@ -170,13 +174,13 @@ impl Shared {
         settings.set("application_name", Some(name))?;
         // Internal sessions have negative process IDs, because those of clients are positive.
         let process_id = i32::try_from(relation.0).unwrap_or(i32::MAX);
-        settings.opened();
+        settings.save_as_defaults();
         Ok(self.session(-process_id, role, Arc::new(settings), vec![]))
     }
 }
 
 /// The SQL engine.
-pub struct SqlEngine(Arc<Shared>);
+pub struct SqlEngine(Arc<EngineShared>);
 
 impl SqlEngine {
     /// Creates an engine for a node, without external services.
@@ -193,16 +197,16 @@ impl SqlEngine {
     ) -> Self {
         let read = Arc::new(Engine::new(cluster.clone(), workspace));
         let states = moka::sync::Cache::new(MAX_STATES);
-        let (sessions, tallies) = (Sessions::default(), Tallies::new(options.statistics));
-        let (plans, cache) = (Plans::new(options.plans), Cache::new(options.answers));
+        let (sessions, tallies) = (Sessions::default(), StatementStats::new(options.statistics));
+        let (plans, cache) = (PlanCache::new(options.plan_cache_size), ResultCache::new(options.result_cache_bytes));
         let jobs = Jobs::default();
-        SqlEngine(Arc::new(Shared {
+        SqlEngine(Arc::new(EngineShared {
             cluster,
             jobs,
-            outside: Outside(services),
-            first_settings: moka::sync::Cache::new(MAX_STATES),
+            external: ExternalServices(services),
+            initial_settings: moka::sync::Cache::new(MAX_STATES),
             workers: OnceLock::new(),
-            partials: Partials::new(options.answers),
+            partials: PartialAggregateCache::new(options.result_cache_bytes),
             read,
             plans,
             cache,
@@ -214,7 +218,7 @@ impl SqlEngine {
     }
 
     /// Starts the engine's background jobs, which stop when it is dropped. Requires a tokio runtime.
-    pub fn begin(&self) {
+    pub fn start_background_jobs(&self) {
         self.0.workers.get_or_init(Handle::current);
         tokio::spawn(jobs::run(Arc::downgrade(&self.0)));
     }
@@ -238,7 +242,7 @@ impl Database for SqlEngine {
             ));
         };
         let key = (catalog.version, startup.user.clone(), startup.role.clone(), startup.settings.clone());
-        if let Some(settings) = self.0.first_settings.get(&key) {
+        if let Some(settings) = self.0.initial_settings.get(&key) {
             return Ok(self.0.session(startup.process_id, &startup.user, settings, vec![]));
         }
         let mut settings = self.0.settings_of(&startup.user, role.superuser);
@@ -259,10 +263,10 @@ impl Database for SqlEngine {
         if let Some(role) = &startup.role {
             settings.set_role(Some(role), catalog.is_superuser(role), false);
         }
-        settings.opened();
+        settings.save_as_defaults();
         let settings = Arc::new(settings);
         if notices.is_empty() {
-            self.0.first_settings.insert(key, settings.clone());
+            self.0.initial_settings.insert(key, settings.clone());
         }
         Ok(self.0.session(startup.process_id, &startup.user, settings, notices))
     }
@@ -281,20 +285,24 @@ impl Database for SqlEngine {
         Some(role.password.clone().map_or(Credentials::NoPassword, Credentials::Scram))
     }
 
-    fn answered(&self, endpoint: RelationId, took: Duration, failed: bool) {
+    fn record_endpoint_request(&self, endpoint: RelationId, took: Duration, failed: bool) {
         self.0.tallies.count_request(endpoint, took, failed);
     }
 
     fn consumer_metrics(&self) -> Vec<ConsumerMetrics> {
         // A former leader must not keep reporting its last values.
-        if self.0.cluster.leads() { self.0.jobs.consumers.snapshot(&self.0.cluster.catalog()) } else { vec![] }
+        if self.0.cluster.is_cluster_coordinator() {
+            self.0.jobs.consumers.snapshot(&self.0.cluster.catalog())
+        } else {
+            vec![]
+        }
     }
 
     fn has_password(&self) -> bool {
         self.0.cluster.catalog().has_password()
     }
 
-    fn objects(&self, of: Objects<'_>) -> Result<Arc<dyn ObjectStore>> {
-        self.0.objects(of)
+    fn objects(&self, location: ObjectStoreRef<'_>) -> Result<Arc<dyn ObjectStore>> {
+        self.0.objects(location)
     }
 }

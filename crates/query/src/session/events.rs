@@ -3,10 +3,10 @@
 
 use super::SqlSession;
 use super::bound::Bound as BoundStatement;
-use crate::broker::visible;
+use crate::broker::visible_columns;
 use crate::dml;
 use crate::jobs::batch_plan::BatchPlan;
-use crate::jobs::offsets::taken_by_another;
+use crate::jobs::offsets::concurrent_worker_error;
 use crate::pg::parse::{self, Statement};
 use crate::read;
 use crate::rows;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// Number of rows per scan batch.
-const BATCH: usize = 1024;
+const SCAN_BATCH_SIZE: usize = 1024;
 
 /// A pending event.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,26 +46,26 @@ pub(crate) struct Events {
 
 impl SqlSession {
     /// Returns up to `limit` pending events in order, starting after the ID `after` if it is given.
-    pub(crate) async fn events_behind(
+    pub(crate) async fn pending_events(
         &mut self,
         consumer: &Consumer,
-        behind: Option<&str>,
-        most: usize,
+        after: Option<&str>,
+        limit: usize,
     ) -> Result<Vec<Event>> {
         let txn = self.begin_statement().await?;
         let waiting = events_table(&txn, consumer.waiting)?;
         let mut found = vec![];
         for at in 0..waiting.fragments.len() {
-            let lower = behind.map_or(Bound::Unbounded, |behind| Bound::Excluded(vec![id(behind)]));
+            let lower = after.map_or(Bound::Unbounded, |after| Bound::Excluded(vec![id(after)]));
             let range = KeyRange { lower, upper: Bound::Unbounded };
-            let rows = scan_rows(&txn, &waiting, at, range, Some(most)).await?;
+            let rows = scan_rows(&txn, &waiting, at, range, Some(limit)).await?;
             found.extend(rows.into_iter().flatten().filter_map(|value| match value {
                 Value::Text(id) => Some(Event { id, at }),
                 _ => None,
             }));
         }
         found.sort_by(|a, b| a.id.cmp(&b.id));
-        found.truncate(most);
+        found.truncate(limit);
         Ok(found)
     }
 
@@ -84,18 +84,18 @@ impl SqlSession {
             let keys: Vec<Vec<Value>> = ids.iter().map(|key| vec![id(key)]).collect();
             let fragment = FragmentRef { table: waiting.clone(), at };
             let locked = txn.lock(&fragment, &keys, LockMode::Exclusive, LockWait::Wait).await?;
-            let gone: Vec<RowChange> = locked.into_iter().filter_map(|l| l.row).map(RowChange::Delete).collect();
-            if gone.len() != ids.len() {
-                return Err(taken_by_another());
+            let deletes: Vec<RowChange> = locked.into_iter().filter_map(|l| l.row).map(RowChange::Delete).collect();
+            if deletes.len() != ids.len() {
+                return Err(concurrent_worker_error());
             }
-            txn.write(&waiting, gone).await?;
+            txn.write(&waiting, deletes).await?;
             // The IDs are close together, so scan their range and skip the events that belong to other batches.
             let (Some(first), Some(last)) = (ids.first(), ids.last()) else { continue };
             let range = KeyRange { lower: Bound::Included(vec![id(first)]), upper: Bound::Included(vec![id(last)]) };
             let key = topic.key_positions();
             let ids: HashSet<&str> = ids.into_iter().collect();
-            let is_one = |row: &Row| matches!(key.first().map(|at| &row[*at]), Some(Value::Text(id)) if ids.contains(id.as_str()));
-            taken.extend(scan_rows(&txn, &topic, at, range, None).await?.into_iter().filter(is_one));
+            let is_requested = |row: &Row| matches!(key.first().map(|at| &row[*at]), Some(Value::Text(id)) if ids.contains(id.as_str()));
+            taken.extend(scan_rows(&txn, &topic, at, range, None).await?.into_iter().filter(is_requested));
         }
         // Each fragment has returned its own events in order, but those of different fragments interleave.
         if let Some(&key) = topic.key_positions().first() {
@@ -174,7 +174,7 @@ impl SqlSession {
         topic: &str,
         events: &Arc<dyn TableProvider>,
     ) -> Result<()> {
-        let (sql, tree) = (statement.into(), Arc::new(changing(statement)?));
+        let (sql, tree) = (statement.into(), Arc::new(parse_dml(statement)?));
         let prepared = self.bind(sql, tree, &[]).await?;
         let bound: Arc<BoundStatement> = prepared
             .plan
@@ -194,13 +194,13 @@ impl SqlSession {
         }
         cx.state = Arc::new(state);
         cx.hidden = Arc::new(read::with_rows(&cx.hidden, topic, events)?);
-        let began = Instant::now();
+        let started_at = Instant::now();
         let done = match batch_form {
             Some(ast) => dml::run(&cx, ast).await,
-            None => super::change::changed(&cx, &bound).await,
+            None => super::change::run_dml(&cx, &bound).await,
         };
         let done = done.map(|(tag, changed)| Execution::Done { tag, rows: Some(changed.rows) });
-        self.engine.tallies.count(&prepared, Some(&txn), &self.used, began, done).map(|_| ())
+        self.engine.tallies.count(&prepared, Some(&txn), &self.replica_usage, started_at, done).map(|_| ())
     }
 
     /// Validates a consumer's statements by running them with no events.
@@ -210,17 +210,17 @@ impl SqlSession {
         let catalog = txn.catalog();
         let topic = catalog.table(&consumer.topic).filter(|table| catalog.topics.contains_key(&table.id));
         let Some(topic) = topic else { return Ok(()) };
-        let (mark, nothing) = (txn.savepoint(), relation_of(topic, &[])?);
+        let (mark, no_events) = (txn.savepoint(), relation_of(topic, &[])?);
         for statement in &consumer.statements {
-            if let Statement::Sql(ast) = changing(statement)?
+            if let Statement::Sql(ast) = parse_dml(statement)?
                 && let Ast::Insert(Insert { table: TableObject::TableName(name), .. }) = &*ast
-                && catalog.at_broker(dml::target(&catalog, name)?.id).is_some()
+                && catalog.broker_topic(dml::target(&catalog, name)?.id).is_some()
             {
                 return Err(Error::unsupported("consumer cannot send events to a broker")
                     .detail("The broker cannot commit together with the consumer's position."));
             }
             // Error positions refer to the consumer's statements, not to the text that the client sent.
-            self.run_for_events(statement, None, &topic.name, &nothing).await.map_err(Error::without_position)?;
+            self.run_for_events(statement, None, &topic.name, &no_events).await.map_err(Error::without_position)?;
         }
         txn.rollback_to(mark);
         Ok(())
@@ -235,7 +235,7 @@ impl SqlSession {
 }
 
 /// Parses a consumer statement, which must be DML.
-fn changing(statement: &str) -> Result<Statement> {
+fn parse_dml(statement: &str) -> Result<Statement> {
     let parsed = parse::parse(statement)?.pop().map(|item| item.statement);
     let changes = |ast: &Ast| match ast {
         Ast::Query(query) => dml::changes_rows(query),
@@ -267,8 +267,8 @@ pub(crate) fn events_table(txn: &Arc<dyn Transaction>, id: RelationId) -> Result
 
 /// Wraps a topic's rows in a table provider.
 fn relation_of(topic: &Table, events: &[Row]) -> Result<Arc<dyn TableProvider>> {
-    let schema = rows::schema_of(visible(topic).map(|column| (column.name.as_str(), &column.ty)));
-    let types: Vec<SqlType> = visible(topic).map(|column| column.ty.clone()).collect();
+    let schema = rows::schema_of(visible_columns(topic).map(|column| (column.name.as_str(), &column.ty)));
+    let types: Vec<SqlType> = visible_columns(topic).map(|column| column.ty.clone()).collect();
     let batch = rows::to_batch(&schema, &types, events)?;
     Ok(Arc::new(MemTable::try_new(schema, vec![vec![batch]]).map_err(read::map_error)?))
 }
@@ -282,7 +282,7 @@ pub(crate) async fn scan_rows(
     limit: Option<usize>,
 ) -> Result<Vec<Row>> {
     let columns = (0..table.columns.len()).collect();
-    let request = ScanRequest { columns, index: None, range, reverse: false, limit, batch_size: BATCH };
+    let request = ScanRequest { columns, index: None, range, reverse: false, limit, batch_size: SCAN_BATCH_SIZE };
     let types: Vec<SqlType> = table.columns.iter().map(|column| column.ty.clone()).collect();
     let (_, mut batches) = txn.scan(&FragmentRef { table: table.clone(), at }, request)?;
     let mut found = vec![];

@@ -7,7 +7,7 @@
 use super::SqlSession;
 use super::bound::{Bound, Kind};
 use super::constants::Instance;
-use super::tallies::Used;
+use super::statement_stats::ReplicaUsage;
 use atoll_model::{Catalog, Error, ErrorKind, FragmentId, NodeId, Result};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{Execution, Notice, Prepared};
@@ -40,16 +40,16 @@ impl Forwarding {
 
 /// A session's forwarding state, created when the first statement is checked.
 #[derive(Default)]
-pub(super) struct Forwarded(Option<Arc<Here>>);
+pub(super) struct ForwardingState(Option<Arc<NodeState>>);
 
-struct Here {
+struct NodeState {
     /// This node's ID, or `None` on a standalone server.
     node: Option<NodeId>,
     /// The notice for the last statement, whose stream may end outside any call to the session.
     notice: Mutex<Option<Notice>>,
 }
 
-impl Forwarded {
+impl ForwardingState {
     /// Takes the notice that has not been sent to the client yet.
     pub(super) fn take_notice(&self) -> Option<Notice> {
         self.0.as_ref()?.notice.lock().take()
@@ -57,11 +57,11 @@ impl Forwarded {
 }
 
 /// The forwarding check for a statement, performed when the statement ends.
-struct Watched {
+struct ForwardingCheck {
     forwarding: Forwarding,
-    here: Arc<Here>,
+    state: Arc<NodeState>,
     catalog: Arc<Catalog>,
-    used: Used,
+    used: ReplicaUsage,
     /// If statement statistics are off, replica usage must be read from the transaction.
     uncounted: Option<Weak<dyn Transaction>>,
 }
@@ -73,27 +73,27 @@ impl SqlSession {
         let Some(txn) = self.current.txn().filter(|_| forwarding != Forwarding::On && uses_rows(prepared)) else {
             return done;
         };
-        let here = self.forwarded.0.get_or_insert_with(|| {
+        let state = self.forwarded.0.get_or_insert_with(|| {
             let node = self.engine.cluster.nodes().into_iter().find(|node| node.is_this).map(|node| node.node);
-            Arc::new(Here { node, notice: Mutex::default() })
+            Arc::new(NodeState { node, notice: Mutex::default() })
         });
-        let (here, used) = (here.clone(), self.used.clone());
-        let uncounted = self.engine.tallies.is_off.then(|| Arc::downgrade(txn));
-        let watched = Watched { forwarding, here, catalog: txn.catalog(), used, uncounted };
+        let (state, used) = (state.clone(), self.replica_usage.clone());
+        let uncounted = self.engine.tallies.is_disabled.then(|| Arc::downgrade(txn));
+        let check = ForwardingCheck { forwarding, state, catalog: txn.catalog(), used, uncounted };
         match done? {
             Execution::Batches { columns, schema, stream, tag } => {
-                let batches = stream::unfold(Some((stream, watched)), |rest| async move {
-                    let (mut batches, watched) = rest?;
+                let batches = stream::unfold(Some((stream, check)), |rest| async move {
+                    let (mut batches, check) = rest?;
                     if let Some(batch) = batches.next().await {
-                        return Some((batch, Some((batches, watched))));
+                        return Some((batch, Some((batches, check))));
                     }
                     // Dropping the stream records the replicas that it used.
                     drop(batches);
-                    watched.end().err().map(|error| (Err(error), None))
+                    check.finish().err().map(|error| (Err(error), None))
                 });
                 Ok(Execution::Batches { columns, schema, stream: batches.fuse().boxed(), tag })
             }
-            done => watched.end().map(|()| done),
+            done => check.finish().map(|()| done),
         }
     }
 }
@@ -104,26 +104,28 @@ fn uses_rows(prepared: &Prepared) -> bool {
     prepared.plan.downcast_ref::<Bound>().is_some_and(|b| matches!(b.kind, Kind::Query | Kind::Keyed(_) | Kind::Change))
 }
 
-impl Watched {
-    fn end(self) -> Result<()> {
+impl ForwardingCheck {
+    fn finish(self) -> Result<()> {
         let mut used = self.used.lock();
         if let Some(txn) = self.uncounted.as_ref().and_then(Weak::upgrade) {
-            *used = txn.take_uses();
+            *used = txn.take_replica_accesses();
         }
-        let Some(message) = used.iter().find_map(|one| self.elsewhere(one.fragment)) else { return Ok(()) };
+        let Some(message) = used.iter().find_map(|one| self.remote_fragment_message(one.fragment)) else {
+            return Ok(());
+        };
         if self.forwarding == Forwarding::Off {
             return Err(Error::new(ErrorKind::NotOwner, message)
                 .hint("Connect to a node that stores the fragment, or set atoll.forwarding to on."));
         }
-        *self.here.notice.lock() =
+        *self.state.notice.lock() =
             Some(Notice { severity: "NOTICE", sqlstate: ErrorKind::NotOwner.sqlstate(), message, hint: None });
         Ok(())
     }
 
     /// Returns the message for a fragment that is stored only on other nodes. An external database counts as local to
     /// every node.
-    fn elsewhere(&self, fragment: FragmentId) -> Option<String> {
-        let this = self.here.node?;
+    fn remote_fragment_message(&self, fragment: FragmentId) -> Option<String> {
+        let this = self.state.node?;
         let (table, at) = self.catalog.fragment_by_id(fragment)?;
         let fragment = &table.fragments[at];
         let other = |site| self.catalog.sites.get(site)?.node().filter(|node| *node != this);

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the periods are contiguous, and the last one is still open.
 
-use super::tally::{Tally, Totals};
+use super::call_stats::{CallStats, Totals};
 use crate::clock;
 use crate::rows::number;
 use atoll_model::{Row, Value};
@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 
 /// Minimum length of a period in microseconds.
-const PERIOD: i64 = 10_000_000;
+const PERIOD_MICROS: i64 = 10_000_000;
 
 /// Number of periods that are retained.
-const PERIODS: usize = 24 * 360;
+const MAX_PERIODS: usize = 24 * 360;
 
 #[derive(Clone, Copy, Default)]
 struct Period {
@@ -27,7 +27,7 @@ struct Period {
 #[derive(Default)]
 pub(crate) struct History {
     /// The statement statistics of the current period.
-    pub(super) running: Tally,
+    pub(super) current: CallStats,
     periods: Mutex<VecDeque<Period>>,
 }
 
@@ -36,18 +36,18 @@ impl History {
     pub(crate) fn tick(&self, now: i64) {
         let mut periods = self.periods.lock();
         match periods.back_mut() {
-            Some(last) if (0..PERIOD).contains(&(now - last.began)) => return,
-            Some(last) => last.statements = self.running.take(),
+            Some(last) if (0..PERIOD_MICROS).contains(&(now - last.began)) => return,
+            Some(last) => last.statements = self.current.take(),
             None => {}
         }
-        if periods.len() == PERIODS {
+        if periods.len() == MAX_PERIODS {
             periods.pop_front();
         }
         periods.push_back(Period { began: now, ..Period::default() });
     }
 
     /// Records that an event waited `seconds` for a consumer.
-    pub(crate) fn lags(&self, seconds: f64) {
+    pub(crate) fn record_lag(&self, seconds: f64) {
         if let Some(last) = self.periods.lock().back_mut() {
             last.lag = Some(seconds.max(last.lag.unwrap_or_default()));
         }
@@ -58,7 +58,7 @@ impl History {
     pub(super) fn rows(&self) -> Vec<Row> {
         let mut periods = self.periods.lock().clone();
         if let Some(last) = periods.back_mut() {
-            last.statements = self.running.totals();
+            last.statements = self.current.totals();
         }
         let ends = periods.iter().skip(1).map(|next| next.began).chain([clock::now()]);
         let row = |(Period { began, statements: s, lag }, end): (&Period, i64)| {
@@ -80,18 +80,18 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tally::Call;
+    use super::super::call_stats::Call;
     use super::*;
 
     #[test]
-    fn a_day_is_kept() {
+    fn retains_one_day() {
         let history = History::default();
         for second in 0..25 * 3600 {
             history.tick(second * 1_000_000);
-            history.running.add(Call::default(), 0);
+            history.current.add(Call::default(), 0);
         }
         let rows = history.rows();
         assert_eq!(rows[0][..2], [Value::TimestampTz(3_600_000_000), Value::Float8(10.0)]);
-        assert!(rows.len() == PERIODS && rows.iter().all(|row| row[2] == Value::Int8(10)));
+        assert!(rows.len() == MAX_PERIODS && rows.iter().all(|row| row[2] == Value::Int8(10)));
     }
 }

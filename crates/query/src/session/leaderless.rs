@@ -48,9 +48,9 @@ impl ClockChange {
 }
 
 /// Returns the value of a setting that is stored in the session clock, or `None` for any other setting.
-pub(super) fn shown(name: &str, clock: &SessionClock, cluster: &dyn Cluster) -> Option<String> {
+pub(super) fn clock_setting(name: &str, clock: &SessionClock, cluster: &dyn Cluster) -> Option<String> {
     if name.eq_ignore_ascii_case(SESSION_CLOCK) {
-        clock.prune(|fragment, seen| cluster.is_everywhere(fragment, seen));
+        clock.prune(|fragment, seen| cluster.is_fully_replicated(fragment, seen));
         return Some(clock.text());
     }
     name.eq_ignore_ascii_case(LAST_WRITE)
@@ -58,7 +58,7 @@ pub(super) fn shown(name: &str, clock: &SessionClock, cluster: &dyn Cluster) -> 
 }
 
 /// Returns the error for `FOR UPDATE` or `FOR SHARE` on a leaderless table.
-pub(super) fn no_locks(table: &Table) -> Error {
+pub(super) fn row_locks_unsupported(table: &Table) -> Error {
     Error::unsupported(format!("FOR UPDATE and FOR SHARE are not supported with leaderless table \"{}\"", table.name))
         .detail("A lock on one replica does not prevent writes to another.")
         .hint("Use a counter, or replication = 'quorum'.")
@@ -66,7 +66,7 @@ pub(super) fn no_locks(table: &Table) -> Error {
 
 impl SqlSession {
     /// Applies pending changes to the session's clock.
-    pub(super) fn take_over_clock(&mut self) {
+    pub(super) fn apply_clock_changes(&mut self) {
         if self.settings.clock.is_empty() {
             return;
         }
@@ -76,8 +76,8 @@ impl SqlSession {
         }
         // Skip entries that every replica already has or whose fragment does not exist, because they would be retained
         // forever.
-        let adds = adds.iter().filter(|(fragment, seen)| !self.engine.cluster.is_everywhere(*fragment, seen));
-        adds.for_each(|(fragment, seen)| self.clock.saw(*fragment, seen, None));
+        let adds = adds.iter().filter(|(fragment, seen)| !self.engine.cluster.is_fully_replicated(*fragment, seen));
+        adds.for_each(|(fragment, seen)| self.clock.observe(*fragment, seen, None));
     }
 
     /// Sends a notice with the number of replicas written, after a commit with writes.

@@ -25,10 +25,10 @@ use std::sync::Arc;
 const MAX_RETRIES: u32 = 100;
 
 /// Number of extra rows initially read beyond LIMIT with SKIP LOCKED.
-const SPARE: u64 = 32;
+const SKIP_LOCKED_EXTRA_ROWS: u64 = 32;
 
 /// Returns true if a statement or one of its subqueries locks rows.
-pub(crate) fn locks(ast: &Ast) -> bool {
+pub(crate) fn has_locking_clause(ast: &Ast) -> bool {
     struct Finder;
     impl Visitor for Finder {
         type Break = ();
@@ -57,13 +57,13 @@ pub(crate) fn without_locks(mut ast: Ast) -> Ast {
 ///
 /// # Errors
 /// Returns lock errors and errors from the subqueries.
-pub(crate) async fn settle_subqueries(cx: &StatementContext, ast: &mut Ast) -> Result<()> {
+pub(crate) async fn materialize_locking_subqueries(cx: &StatementContext, ast: &mut Ast) -> Result<()> {
     let own = match ast {
         Ast::Query(query) => std::mem::take(&mut query.locks),
         _ => vec![],
     };
     while let Some(query) = next_locking(ast) {
-        if let Some(name) = outer_with(ast, &query) {
+        if let Some(name) = outer_cte_reference(ast, &query) {
             return Err(Error::unsupported(format!(
                 "FOR UPDATE in a subquery that references outer WITH query \"{name}\" is not supported"
             ))
@@ -77,8 +77,8 @@ pub(crate) async fn settle_subqueries(cx: &StatementContext, ast: &mut Ast) -> R
             }
             other => other?,
         };
-        let settled = constant_query(&names, &types, &rows)?;
-        replace_locking(ast, settled);
+        let materialized = constant_query(&names, &types, &rows)?;
+        replace_locking(ast, materialized);
     }
     if let Ast::Query(query) = ast {
         query.locks = own;
@@ -106,16 +106,16 @@ fn next_locking(ast: &Ast) -> Option<Query> {
 
 /// Returns the name of an outer WITH query that `query` references. If `query` ran on its own, that name would resolve
 /// to a table.
-fn outer_with(ast: &Ast, query: &Query) -> Option<String> {
-    let mut around = names_of_with(ast);
-    for name in names_of_with(query) {
+fn outer_cte_reference(ast: &Ast, query: &Query) -> Option<String> {
+    let mut outer_names = cte_names(ast);
+    for name in cte_names(query) {
         // `ast` contains `query`, so remove the names that `query` defines itself.
-        around.iter().position(|other| *other == name).map(|at| around.swap_remove(at));
+        outer_names.iter().position(|other| *other == name).map(|at| outer_names.swap_remove(at));
     }
     let mut found = None;
     syntax::relations(query, |relation| {
         if let [one] = relation.0.as_slice()
-            && let Some(name) = one.as_ident().map(fold).filter(|name| around.contains(name))
+            && let Some(name) = one.as_ident().map(fold).filter(|name| outer_names.contains(name))
         {
             found = Some(name);
         }
@@ -124,7 +124,7 @@ fn outer_with(ast: &Ast, query: &Query) -> Option<String> {
 }
 
 /// Returns the names of all WITH queries in a syntax tree.
-fn names_of_with(tree: &impl Visit) -> Vec<String> {
+fn cte_names(tree: &impl Visit) -> Vec<String> {
     struct Finder(Vec<String>);
     impl Visitor for Finder {
         type Break = ();
@@ -192,7 +192,7 @@ pub(crate) fn constant_query(names: &[String], types: &[SqlType], rows: &[Row]) 
 }
 
 /// A table in FROM whose rows must be locked.
-struct Target {
+struct LockTarget {
     table: Arc<Table>,
     alias: String,
     mode: LockMode,
@@ -210,8 +210,8 @@ pub(crate) fn check(catalog: &Catalog, query: &Query) -> Result<()> {
     targets(catalog, query).map(|_| ())
 }
 
-fn targets(catalog: &Catalog, query: &Query) -> Result<Vec<Target>> {
-    let not_with = |what: &str| Err(Error::unsupported(format!("FOR UPDATE is not allowed with {what}")));
+fn targets(catalog: &Catalog, query: &Query) -> Result<Vec<LockTarget>> {
+    let not_with = |clause_name: &str| Err(Error::unsupported(format!("FOR UPDATE is not allowed with {clause_name}")));
     let select = match query.body.as_ref() {
         SetExpr::Select(select) => select,
         SetExpr::Values(_) => return Err(Error::unsupported("FOR UPDATE cannot be applied to VALUES")),
@@ -228,8 +228,8 @@ fn targets(catalog: &Catalog, query: &Query) -> Result<Vec<Target>> {
     }
     let ctes: Vec<String> = query.with.iter().flat_map(|w| &w.cte_tables).map(|cte| fold(&cte.alias.name)).collect();
     let mut factors = vec![];
-    select.from.iter().for_each(|from| collect(from, &mut factors));
-    let mut found: Vec<Target> = vec![];
+    select.from.iter().for_each(|from| collect_from_items(from, &mut factors));
+    let mut found: Vec<LockTarget> = vec![];
     for clause in &query.locks {
         let of = clause.of.as_ref().map(super::names::relation).transpose()?;
         let mut matched = false;
@@ -240,8 +240,10 @@ fn targets(catalog: &Catalog, query: &Query) -> Result<Vec<Target>> {
             }
             matched = true;
             match lockable(catalog, factor, &ctes)? {
-                Some(table) if table.leaderless().is_some() => return Err(super::leaderless::no_locks(&table)),
-                Some(table) => add(&mut found, table, alias.unwrap_or_default(), clause),
+                Some(table) if table.leaderless().is_some() => {
+                    return Err(super::leaderless::row_locks_unsupported(&table));
+                }
+                Some(table) => add_target(&mut found, table, alias.unwrap_or_default(), clause),
                 None if of.is_some() => {
                     return Err(Error::unsupported(format!(
                         "FOR UPDATE cannot be applied to {}",
@@ -262,10 +264,10 @@ fn targets(catalog: &Catalog, query: &Query) -> Result<Vec<Target>> {
 }
 
 /// Collects the items of a FROM clause, including those in parenthesized joins.
-pub(crate) fn collect<'q>(from: &'q TableWithJoins, factors: &mut Vec<&'q TableFactor>) {
+pub(crate) fn collect_from_items<'q>(from: &'q TableWithJoins, factors: &mut Vec<&'q TableFactor>) {
     for factor in std::iter::once(&from.relation).chain(from.joins.iter().map(|j| &j.relation)) {
         match factor {
-            TableFactor::NestedJoin { table_with_joins, .. } => collect(table_with_joins, factors),
+            TableFactor::NestedJoin { table_with_joins, .. } => collect_from_items(table_with_joins, factors),
             other => factors.push(other),
         }
     }
@@ -299,7 +301,7 @@ fn lockable(catalog: &Catalog, factor: &TableFactor, ctes: &[String]) -> Result<
                 return Err(Error::unsupported(format!("FOR UPDATE on view \"{name}\" is not supported"))
                     .hint("Lock the rows of the view's underlying tables instead."));
             }
-            if catalog.table(&name).is_some_and(|table| catalog.at_broker(table.id).is_some()) {
+            if catalog.table(&name).is_some_and(|table| catalog.broker_topic(table.id).is_some()) {
                 return Err(Error::unsupported(format!(
                     "cannot lock events of topic \"{name}\" because they are stored on a broker"
                 )));
@@ -312,7 +314,7 @@ fn lockable(catalog: &Catalog, factor: &TableFactor, ctes: &[String]) -> Result<
     }
 }
 
-fn add(found: &mut Vec<Target>, table: Arc<Table>, alias: String, clause: &LockClause) {
+fn add_target(found: &mut Vec<LockTarget>, table: Arc<Table>, alias: String, clause: &LockClause) {
     let mode = match clause.lock_type {
         LockType::Share => LockMode::Shared,
         LockType::Update => LockMode::Exclusive,
@@ -322,12 +324,12 @@ fn add(found: &mut Vec<Target>, table: Arc<Table>, alias: String, clause: &LockC
         Some(NonBlock::Nowait) => LockWait::NoWait,
         Some(NonBlock::SkipLocked) => LockWait::SkipLocked,
     };
-    if let Some(known) = found.iter_mut().find(|t| t.alias == alias) {
+    if let Some(existing) = found.iter_mut().find(|t| t.alias == alias) {
         if mode == LockMode::Exclusive {
-            known.mode = mode;
+            existing.mode = mode;
         }
-        if known.wait == LockWait::Wait || wait == LockWait::NoWait {
-            known.wait = wait;
+        if existing.wait == LockWait::Wait || wait == LockWait::NoWait {
+            existing.wait = wait;
         }
         return;
     }
@@ -338,7 +340,7 @@ fn add(found: &mut Vec<Target>, table: Arc<Table>, alias: String, clause: &LockC
     }
     columns.sort_unstable();
     columns.dedup();
-    found.push(Target { table, alias, mode, wait, columns, first: 0 });
+    found.push(LockTarget { table, alias, mode, wait, columns, first: 0 });
 }
 
 /// Runs a query and locks its rows. Its parameters must already be substituted.
@@ -348,8 +350,8 @@ fn add(found: &mut Vec<Target>, table: Arc<Table>, alias: String, clause: &LockC
 pub(crate) async fn run(cx: &StatementContext, query: &Query) -> Result<(Vec<SqlType>, Vec<Row>)> {
     for _ in 0..MAX_RETRIES {
         let catalog = cx.txn.catalog();
-        if let Some(answer) = attempt(cx, &catalog, query).await? {
-            return Ok(answer);
+        if let Some(result) = attempt(cx, &catalog, query).await? {
+            return Ok(result);
         }
         cx.txn.begin_statement().await?;
     }
@@ -382,11 +384,12 @@ async fn attempt(cx: &StatementContext, catalog: &Catalog, query: &Query) -> Res
         }
     }
     let skipping = targets.iter().any(|t| t.wait == LockWait::SkipLocked);
-    let window = if skipping { Some(Window::take(cx, &mut keyed).await?) } else { None };
-    let mut tried = window.as_ref().and_then(Window::end).map(|end| end.saturating_add(SPARE));
+    let window = if skipping { Some(LimitOffset::take(cx, &mut keyed).await?) } else { None };
+    let mut read_limit =
+        window.as_ref().and_then(LimitOffset::end).map(|end| end.saturating_add(SKIP_LOCKED_EXTRA_ROWS));
     loop {
-        if let Some(tried) = tried {
-            keyed.limit_clause = Some(limit_clause(tried));
+        if let Some(read_limit) = read_limit {
+            keyed.limit_clause = Some(limit_clause(read_limit));
         }
         let (types, rows) = cx.rows_of_query(keyed.clone(), hidden).await.map_err(|e| match e.kind() {
             ErrorKind::Grouping => Error::unsupported("FOR UPDATE is not allowed with aggregate functions"),
@@ -394,18 +397,18 @@ async fn attempt(cx: &StatementContext, catalog: &Catalog, query: &Query) -> Res
         })?;
         let width = types.len().checked_sub(added).ok_or_else(|| Error::internal("lock keys are missing"))?;
         let found = rows.len() as u64;
-        let end = window.as_ref().and_then(Window::end);
+        let end = window.as_ref().and_then(LimitOffset::end);
         let Some(mut kept) = lock(cx, &targets, width, rows, end).await? else { return Ok(None) };
-        if let (Some(limit), Some(end)) = (tried, end)
+        if let (Some(limit), Some(end)) = (read_limit, end)
             && found == limit
             && (kept.len() as u64) < end
         {
             // Other transactions hold too many of these rows, so read more.
-            tried = Some(limit.saturating_mul(8));
+            read_limit = Some(limit.saturating_mul(8));
             continue;
         }
         if let Some(window) = window {
-            window.cut(&mut kept);
+            window.apply(&mut kept);
         }
         kept.iter_mut().for_each(|row| row.truncate(width));
         return Ok(Some((types[..width].to_vec(), kept)));
@@ -415,7 +418,7 @@ async fn attempt(cx: &StatementContext, catalog: &Catalog, query: &Query) -> Res
 /// Locks rows and returns those that were locked. Returns `None` if one of them has changed.
 async fn lock(
     cx: &StatementContext,
-    targets: &[Target],
+    targets: &[LockTarget],
     width: usize,
     rows: Vec<Row>,
     end: Option<u64>,
@@ -434,7 +437,7 @@ async fn lock(
             changed |= locked.iter().any(|l| l.changed);
         }
     }
-    let skipping: Vec<&Target> = targets.iter().filter(|t| t.wait == LockWait::SkipLocked).collect();
+    let skipping: Vec<&LockTarget> = targets.iter().filter(|t| t.wait == LockWait::SkipLocked).collect();
     if !skipping.is_empty() {
         let mut kept = 0;
         for (row, keep) in rows.iter().zip(&mut keep) {
@@ -462,7 +465,7 @@ async fn lock(
     Ok(Some(rows.into_iter().filter(|_| keep.next().unwrap_or(true)).collect()))
 }
 
-impl Target {
+impl LockTarget {
     fn fragment(&self, at: usize) -> FragmentRef {
         FragmentRef { table: self.table.clone(), at }
     }
@@ -483,14 +486,14 @@ impl Target {
 }
 
 /// LIMIT and OFFSET, applied after locking.
-struct Window {
+struct LimitOffset {
     limit: Option<u64>,
     offset: u64,
 }
 
-impl Window {
+impl LimitOffset {
     /// Removes LIMIT and OFFSET from a query and evaluates them.
-    async fn take(cx: &StatementContext, query: &mut Query) -> Result<Window> {
+    async fn take(cx: &StatementContext, query: &mut Query) -> Result<LimitOffset> {
         let (mut limit, mut offset) = match query.limit_clause.take() {
             None => (None, None),
             Some(LimitClause::LimitOffset { limit, offset, .. }) => (limit, offset.map(|o| o.value)),
@@ -519,14 +522,14 @@ impl Window {
                 ),
             };
         }
-        Ok(Window { limit: number[0], offset: number[1].unwrap_or(0) })
+        Ok(LimitOffset { limit: number[0], offset: number[1].unwrap_or(0) })
     }
 
     fn end(&self) -> Option<u64> {
         self.limit.map(|limit| limit.saturating_add(self.offset))
     }
 
-    fn cut(&self, rows: &mut Vec<Row>) {
+    fn apply(&self, rows: &mut Vec<Row>) {
         rows.drain(..rows.len().min(usize::try_from(self.offset).unwrap_or(usize::MAX)));
         if let Some(limit) = self.limit {
             rows.truncate(usize::try_from(limit).unwrap_or(usize::MAX));

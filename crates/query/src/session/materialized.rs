@@ -3,9 +3,9 @@
 use super::SqlSession;
 use super::bound::Bound;
 use super::context::{self, StatementContext};
-use super::utility::apply;
+use super::utility::apply_as_owner;
 use crate::clock;
-use crate::ddl::Step;
+use crate::ddl::DdlStep;
 use crate::dml;
 use crate::privileges;
 use atoll_model::{CatalogCommand, Error, ErrorKind, NewColumn, RefreshSettings, Result, Row, SqlType, Value};
@@ -32,40 +32,41 @@ impl SqlSession {
             });
         };
         let command = CatalogCommand::Refresh { name: name.to_owned(), as_of: with_data.then(clock::now) };
-        privileges::steps(&[Step::Apply(command.clone())], &catalog, self.identity())?;
+        privileges::check_steps(&[DdlStep::Apply(command.clone())], &catalog, self.identity())?;
         let found = if with_data {
             let owner = catalog.owner_of(table.id);
-            privileges::may_read(&view.query, &self.footing(catalog.clone()), owner)?;
+            privileges::may_read(&view.query, &self.authorization_context(catalog.clone()), owner)?;
             // Manual and automatic refreshes of one view must agree. Other views follow the session, as in PostgreSQL.
             let stored = view.settings.as_ref().filter(|_| view.refresh.is_some());
-            let cx = self.context_of(&cx.txn, bound, owner, stored)?;
+            let cx = self.context_as_role(&cx.txn, bound, owner, stored)?;
             self.rows_of_view(&cx, &view.query).await?
         } else {
             (vec![], vec![])
         };
-        apply(&cx.txn, command, &self.identity().current_user).await?;
-        fill(cx, name, found).await?;
+        apply_as_owner(&cx.txn, command, &self.identity().current_user).await?;
+        populate_table(cx, name, found).await?;
         Ok(Execution::Done { tag: "REFRESH MATERIALIZED VIEW", rows: None })
     }
 
     /// Runs a view's query. Aggregates only read the fragments that have changed since the last refresh.
     async fn rows_of_view(&mut self, cx: &StatementContext, query: &str) -> Result<(Vec<SqlType>, Vec<Row>)> {
         let (catalog, ast) = (cx.txn.catalog(), super::sql::parse_one(query)?);
-        let Some(on) = self.dependence(&catalog, &ast)? else { return cx.query_rows(query).await };
+        let Some(on) = self.query_dependencies(&catalog, &ast)? else { return cx.query_rows(query).await };
         // Take all snapshots together, although the fragments are read sequentially.
         for table in on.tables.iter().filter_map(|id| catalog.tables.get(id)) {
             (0..table.fragments.len())
                 .for_each(|at| _ = cx.txn.site_for_read(&FragmentRef { table: table.clone(), at }));
         }
         let plan = cx.engine.optimize(&cx.state, &context::plan(&cx.state, ast).await?)?;
-        let (schema, rows) = cx.rows_of_plan(&cx.state, &self.engine.partials.put_into(cx, plan).await?).await?;
+        let (schema, rows) =
+            cx.rows_of_plan(&cx.state, &self.engine.partials.substitute_partials(cx, plan).await?).await?;
         Ok((context::types_of(&schema)?, rows))
     }
 
     /// Creates a statement context that runs as `role`, including in functions and views, so that a view's query never
     /// gains the privileges of the role that refreshes it. If `stored` is given, it replaces the session's time zone
     /// and date style.
-    fn context_of(
+    fn context_as_role(
         &mut self,
         txn: &Arc<dyn Transaction>,
         bound: &Bound,
@@ -78,16 +79,16 @@ impl SqlSession {
             settings.set("TimeZone", Some(stored.time_zone.as_str()))?;
             settings.set("DateStyle", Some(stored.date_style.as_str()))?;
         }
-        let own = std::mem::replace(&mut self.settings, Arc::new(settings));
+        let session_settings = std::mem::replace(&mut self.settings, Arc::new(settings));
         let context = self.context(txn, bound, vec![]);
-        self.settings = own;
+        self.settings = session_settings;
         context
     }
 }
 
 /// Widens the scale of a view's columns to hold all digits of averages and quotients. Otherwise a refresh could fail
 /// depending on the data.
-pub(super) fn keep_digits(columns: &mut [NewColumn], computed: &Schema) {
+pub(super) fn widen_numeric_scales(columns: &mut [NewColumn], computed: &Schema) {
     for (column, field) in columns.iter_mut().zip(computed.fields()) {
         if let (DataType::Decimal128(precision, held), DataType::Decimal128(_, scale)) =
             (column.ty.arrow(), field.data_type())
@@ -99,7 +100,7 @@ pub(super) fn keep_digits(columns: &mut [NewColumn], computed: &Schema) {
 }
 
 /// Inserts a query's result into a table that this transaction has created or emptied. Returns the number of rows.
-pub(super) async fn fill(cx: &StatementContext, name: &str, found: (Vec<SqlType>, Vec<Row>)) -> Result<u64> {
+pub(super) async fn populate_table(cx: &StatementContext, name: &str, found: (Vec<SqlType>, Vec<Row>)) -> Result<u64> {
     let (types, rows) = found;
     let catalog = cx.txn.catalog();
     let table = catalog.table(name).ok_or_else(|| Error::internal("new table is missing from the catalog"))?;

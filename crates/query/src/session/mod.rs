@@ -6,11 +6,11 @@
 mod access;
 mod activity;
 mod advisory;
-mod answers;
 pub(crate) mod blobs;
 mod bound;
 mod cache;
 mod cache_entry;
+mod call_stats;
 mod change;
 mod constants;
 pub(crate) mod context;
@@ -24,8 +24,8 @@ mod engine;
 mod events;
 mod forwarding;
 mod history;
+mod idempotency;
 mod leaderless;
-mod listed;
 mod locate;
 pub(crate) mod locking;
 mod materialized;
@@ -39,74 +39,74 @@ mod preparing;
 mod query;
 mod role;
 mod running;
+mod session_views;
 mod set;
 pub(crate) mod settings;
-mod shared;
 mod splits;
 pub(crate) mod sql;
-mod tallies;
-mod tally;
+mod statement_stats;
 mod transaction;
 mod unreplicated;
 mod utility;
 mod verify;
+mod volatile_ctes;
 mod wildcards;
 
-pub(crate) use engine::Shared;
+pub(crate) use call_stats::Totals;
+pub(crate) use engine::EngineShared;
 pub use engine::{EngineOptions, SqlEngine};
 pub(crate) use events::{Event, Events, events_table, scan_rows};
-pub(crate) use tallies::StatementTotals;
-pub(crate) use tally::Totals;
+pub(crate) use statement_stats::StatementTotals;
 
 use crate::dml;
 use crate::pg::parse::{self, Statement};
-use crate::privileges::{Authority, Identity};
+use crate::privileges::{Identity, SuperuserCache};
 use crate::read::Interrupt;
 use atoll_macros::dyn_async;
 use atoll_model::{Blob, Catalog, Error, ErrorKind, MAX_SECOND_DIGITS, Result, Site, SqlType, Value, Zone};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{
-    Canceller, Execution, KeptAnswer, Notice, Parsed, Prepared, RequestKey, ResultColumn, Session, TransactionStatus,
-    Usage,
+    Canceller, Execution, Notice, Parsed, Prepared, RequestKey, ResultColumn, Session, StoredResponse,
+    TransactionStatus, Usage,
 };
 use atoll_ports::site::{BranchOptions, ReadConsistency};
 use bound::{Bound, Kind};
 use constants::Instance;
 use context::{SequenceValues, StatementContext};
-use listed::Named;
 use parking_lot::Mutex;
+use session_views::NamedStatement;
 use settings::Settings;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use transaction::Current;
+use transaction::CurrentTransaction;
 
 /// One client's session.
 pub(crate) struct SqlSession {
-    engine: Arc<Shared>,
-    authority: Authority,
+    engine: Arc<EngineShared>,
+    authority: SuperuserCache,
     process_id: i32,
     settings: Arc<Settings>,
     pending_settings: access::PendingSettings,
     /// The settings at the start of the transaction, which are restored on rollback.
     settings_before: Option<Arc<Settings>>,
-    current: Current,
+    current: CurrentTransaction,
     /// The options of the transaction block, until its first statement fixes them.
     block_options: Option<BranchOptions>,
     /// True if several statements arrived in one query string, and so form a block without BEGIN.
     is_implicit_block: bool,
     /// Statements prepared with PREPARE.
-    named: listed::Statements,
+    sql_prepared: session_views::NamedStatements,
     /// Statements prepared through the client protocol.
-    sent: listed::Statements,
+    protocol_prepared: session_views::NamedStatements,
     cursors: cursor::Cursors,
     sequences: Arc<Mutex<SequenceValues>>,
-    advisory: Arc<advisory::Advisory>,
+    advisory: Arc<advisory::AdvisoryLocks>,
     canceller: Arc<Canceller>,
-    listed: activity::Listed,
+    activity: activity::ActivityHandle,
     notices: Vec<Notice>,
     clock: Arc<atoll_ports::leaderless::SessionClock>,
-    used: tallies::Used,
-    forwarded: forwarding::Forwarded,
+    replica_usage: statement_stats::ReplicaUsage,
+    forwarded: forwarding::ForwardingState,
 }
 
 impl SqlSession {
@@ -129,19 +129,19 @@ impl SqlSession {
     fn transaction(&mut self) -> Result<Arc<dyn Transaction>> {
         let options = self.block_options.unwrap_or_else(|| self.options());
         let cluster = self.engine.cluster.clone();
-        self.take_over_clock();
+        self.apply_clock_changes();
         let txn = self.current.get_or_begin(|| cluster.begin(options))?;
-        txn.belongs_to(&self.clock, self.settings.request_id());
-        self.listed.is_in(txn.id());
+        txn.attach_session(&self.clock, self.settings.request_id());
+        self.activity.set_transaction(txn.id());
         Ok(txn.clone())
     }
 
     /// Returns the transaction for a statement. `reads_once` means that the statement is the only one in the
     /// transaction, and only reads.
-    fn transaction_of(&mut self, reads_once: bool) -> Result<Arc<dyn Transaction>> {
+    fn statement_transaction(&mut self, reads_once: bool) -> Result<Arc<dyn Transaction>> {
         let txn = self.transaction()?;
         if reads_once {
-            txn.reads_once();
+            txn.set_single_read();
         }
         Ok(txn)
     }
@@ -157,11 +157,11 @@ impl SqlSession {
 
     fn context(&self, txn: &Arc<dyn Transaction>, bound: &Bound, params: Vec<Value>) -> Result<StatementContext> {
         let catalog = txn.catalog();
-        let access = access::Access {
+        let access = access::SessionView {
             clock: self.clock.clone(),
-            who: self.identity().clone(),
+            identity: self.identity().clone(),
             process_id: self.process_id,
-            began: self.current.began(),
+            transaction_start: self.current.start_time(),
             txn: txn.clone(),
             cluster: self.engine.cluster.clone(),
             settings: self.settings.clone(),
@@ -172,9 +172,9 @@ impl SqlSession {
             sessions: self.engine.sessions.clone(),
             tallies: self.engine.tallies.clone(),
             engine: self.engine.clone(),
-            named: self.named.clone(),
-            sent: self.sent.clone(),
-            cursors: listed::cursors(&self.cursors),
+            sql_prepared: self.sql_prepared.clone(),
+            protocol_prepared: self.protocol_prepared.clone(),
+            cursors: session_views::cursors(&self.cursors),
         };
         Ok(StatementContext {
             access: Arc::new(access),
@@ -192,7 +192,7 @@ impl SqlSession {
     }
 
     /// Applies the setting changes that earlier statements made through `set_config`.
-    fn take_over_settings(&mut self) {
+    fn apply_pending_settings(&mut self) {
         let pending = std::mem::take(&mut *self.pending_settings.lock());
         if !pending.is_empty() {
             self.settings_before.get_or_insert_with(|| self.settings.clone());
@@ -207,7 +207,7 @@ impl SqlSession {
     }
 
     /// Releases the settings, cursors and advisory locks of a transaction that has ended.
-    async fn ended(&mut self, committed: bool) {
+    async fn after_transaction_end(&mut self, committed: bool) {
         self.block_options = None;
         if let Some(before) = self.settings_before.take()
             && !committed
@@ -230,11 +230,11 @@ impl SqlSession {
     /// Commits the open transaction. Returns false if it had failed and was rolled back instead.
     async fn commit(&mut self) -> Result<bool> {
         if let Some(txn) = self.current.txn().filter(|_| !self.current.is_failed())
-            && let Some(outgoing) = crate::broker::Outgoing::of(&**txn)
+            && let Some(outgoing) = crate::broker::OutgoingEvents::take_from(&**txn)
         {
             // The transaction has no other writes, so skip the commit, which could fail.
             self.current.rollback();
-            return Box::pin(self.engine.outside.send(outgoing?)).await.map(|()| true);
+            return Box::pin(self.engine.external.send(outgoing?)).await.map(|()| true);
         }
         let has_events = self.current.txn().is_some_and(|txn| txn.has_events());
         let reports = self.settings.reports_writes() && self.current.txn().is_some_and(|txn| txn.has_writes());
@@ -250,14 +250,14 @@ impl SqlSession {
 
     /// Ends the implicit transaction of a statement outside a transaction block.
     async fn end_statement(&mut self, failed: bool) -> Result<()> {
-        self.take_over_settings();
+        self.apply_pending_settings();
         if failed {
             self.current.rollback();
-            self.ended(false).await;
+            self.after_transaction_end(false).await;
             return Ok(());
         }
         let committed = self.commit().await;
-        self.ended(matches!(committed, Ok(true))).await;
+        self.after_transaction_end(matches!(committed, Ok(true))).await;
         committed.map(|_| ())
     }
 }
@@ -281,7 +281,7 @@ impl Session for SqlSession {
         }
         let parsed = parse::parse(sql);
         if parsed.is_err() {
-            self.engine.tallies.count_refusal();
+            self.engine.tallies.count_rejected();
             self.current.fail();
         }
         let parsed = parsed?;
@@ -294,45 +294,46 @@ impl Session for SqlSession {
         let is_plain = matches!(&parsed[..], [only] if only.cut.is_empty());
         let statements: Vec<Parsed> = parsed.into_iter().map(statement).collect();
         if is_plain {
-            self.engine.plans.keep_parsed(sql, &statements[0]);
+            self.engine.plans.insert_parsed(sql, &statements[0]);
         }
         Ok(statements)
     }
 
-    fn recall(&self, statement: &Parsed, param_types: &[Option<SqlType>]) -> Option<Arc<Prepared>> {
+    fn cached_prepared(&self, statement: &Parsed, param_types: &[Option<SqlType>]) -> Option<Arc<Prepared>> {
         let tree = statement.tree.downcast_ref::<Statement>().filter(|_| !self.current.is_failed())?;
-        let kept = |sql: &Arc<str>| self.engine.plans.get(&self.plan_key(&self.catalog(), sql, param_types)?);
-        let prepared = kept(&statement.sql).or_else(|| {
+        let cached = |sql: &Arc<str>| self.engine.plans.get(&self.plan_key(&self.catalog(), sql, param_types)?);
+        let prepared = cached(&statement.sql).or_else(|| {
             let (general, constants) = constants::generalized(tree)?;
-            Instance::prepared(&statement.sql, kept(&general.to_string().into())?, &constants)
+            Instance::prepared(&statement.sql, cached(&general.to_string().into())?, &constants)
         })?;
         crate::ddl::reduced_digits(tree).is_empty().then_some(prepared)
     }
 
-    fn prepares_at_once(&self, statement: &Parsed) -> bool {
+    fn can_prepare_inline(&self, statement: &Parsed) -> bool {
         self.current.is_failed() || statement.tree.downcast_ref::<Statement>().is_none_or(control::is_brief)
     }
 
-    fn runs_at_once(&self, prepared: &Prepared) -> bool {
+    fn can_execute_inline(&self, prepared: &Prepared) -> bool {
         let prepared = prepared.plan.downcast_ref::<Instance>().map_or(prepared, |instance| &*instance.of);
         let Some(bound) = prepared.plan.downcast_ref::<Bound>() else { return true };
         self.cursors.is_empty()
             && match &bound.kind {
-                Kind::Keyed(plan) => bound.who == *self.identity() && plan.is_of(&self.catalog()),
+                Kind::Keyed(plan) => bound.identity == *self.identity() && plan.is_bound_to(&self.catalog()),
                 Kind::Query => {
-                    let optimized = bound.optimized(&self.catalog()).filter(|_| self.settings.small_plans());
-                    bound.who == *self.identity() && optimized.is_some_and(|o| o.small().is_some_and(|s| s.is_brief()))
+                    let optimized = bound.cached_plan(&self.catalog()).filter(|_| self.settings.small_plans());
+                    bound.identity == *self.identity()
+                        && optimized.is_some_and(|o| o.small().is_some_and(|s| s.is_brief()))
                 }
                 Kind::Control => control::is_brief(&bound.statement),
-                Kind::Change => bound.who == *self.identity() && dml::is_brief(&bound.statement, &self.catalog()),
+                Kind::Change => bound.identity == *self.identity() && dml::is_cheap(&bound.statement, &self.catalog()),
                 _ => false,
             }
     }
 
     fn name_statement(&mut self, name: &str, prepared: Option<&Arc<Prepared>>) {
-        let sent = Arc::make_mut(&mut self.sent);
+        let sent = Arc::make_mut(&mut self.protocol_prepared);
         match prepared {
-            Some(prepared) => sent.insert(name.to_owned(), Named::new(prepared.clone(), prepared.sql.clone())),
+            Some(prepared) => sent.insert(name.to_owned(), NamedStatement::new(prepared.clone(), prepared.sql.clone())),
             None => sent.remove(name),
         };
     }
@@ -353,10 +354,10 @@ impl Session for SqlSession {
             Err(transaction::failed())
         } else {
             let interrupt = Interrupt::new(self.canceller.clone(), self.settings.statement_timeout());
-            interrupt.during(self.instance_or_bound(statement.sql, tree, param_types)).await
+            interrupt.during(self.prepare_statement(statement.sql, tree, param_types)).await
         };
         if result.is_err() {
-            self.engine.tallies.count_refusal();
+            self.engine.tallies.count_rejected();
             self.current.fail();
         }
         result
@@ -366,8 +367,8 @@ impl Session for SqlSession {
         let canceller = self.canceller.clone();
         let timeout = self.settings.statement_timeout();
         let interrupt = Interrupt::new(canceller.clone(), timeout);
-        let began = Instant::now();
-        self.listed.runs(&prepared.sql, &self.settings, self.current.began());
+        let started_at = Instant::now();
+        self.activity.set_active(&prepared.sql, &self.settings, self.current.start_time());
         let result = tokio::select! {
             biased;
             () = canceller.cancelled() => Err(context::cancelled()),
@@ -375,11 +376,11 @@ impl Session for SqlSession {
             result = interrupt.during(self.run(prepared, params)) => result,
         };
         // Internal sessions are not counted in the statistics.
-        let is_own = self.process_id < 0;
-        let result = if is_own {
+        let is_internal = self.process_id < 0;
+        let result = if is_internal {
             result
         } else {
-            self.engine.tallies.count(prepared, self.current.txn(), &self.used, began, result)
+            self.engine.tallies.count(prepared, self.current.txn(), &self.replica_usage, started_at, result)
         };
         let result = self.watch_forwarding(prepared, result);
         if let Err(error) = &result {
@@ -392,20 +393,20 @@ impl Session for SqlSession {
     async fn sync(&mut self, failed: bool) -> Result<()> {
         self.is_implicit_block = false;
         let ended = if self.current.is_explicit() { Ok(()) } else { self.end_statement(failed).await };
-        self.listed.rests(self.current.status());
+        self.activity.set_idle(self.current.status());
         ended
     }
 
-    fn needs_stored_answer(&self, sql: &str) -> Result<bool> {
-        answers::are_needed_for(sql)
+    fn needs_stored_response(&self, sql: &str) -> Result<bool> {
+        idempotency::needs_stored_response(sql)
     }
 
-    async fn find_answer(&mut self, key: &RequestKey) -> Result<Option<KeptAnswer>> {
-        SqlSession::find_answer(self, key).await
+    async fn find_stored_response(&mut self, key: &RequestKey) -> Result<Option<StoredResponse>> {
+        SqlSession::find_stored_response(self, key).await
     }
 
-    async fn write_answer(&mut self, key: &RequestKey, answer: KeptAnswer) -> Result<()> {
-        SqlSession::write_answer(self, key, answer).await
+    async fn store_response(&mut self, key: &RequestKey, answer: StoredResponse) -> Result<()> {
+        SqlSession::store_response(self, key, answer).await
     }
 
     async fn add_blob(&mut self, blob: &Blob, site: Option<&Site>, lost: Option<&Blob>) -> Result<Option<Blob>> {
@@ -429,12 +430,12 @@ impl Session for SqlSession {
     }
 
     fn setting(&self, name: &str) -> Option<String> {
-        let told = leaderless::shown(name, &self.clock, &*self.engine.cluster);
-        told.or_else(|| self.settings.get(name).ok().map(str::to_owned))
+        let special = leaderless::clock_setting(name, &self.clock, &*self.engine.cluster);
+        special.or_else(|| self.settings.get(name).ok().map(str::to_owned))
     }
 
     fn set_setting(&mut self, name: &str, value: &str) -> Result<()> {
-        self.set_one(name, Some(value), false).map(|()| self.take_over_clock())
+        self.set_one(name, Some(value), false).map(|()| self.apply_clock_changes())
     }
 
     fn reported_settings(&self) -> Vec<(String, String)> {
@@ -442,7 +443,7 @@ impl Session for SqlSession {
     }
 
     fn changed_settings(&mut self) -> Vec<(String, String)> {
-        self.take_over_settings();
+        self.apply_pending_settings();
         // Check first, because `make_mut` copies the settings if they are shared.
         if self.settings.has_changed() { Arc::make_mut(&mut self.settings).take_changed() } else { vec![] }
     }
@@ -453,10 +454,10 @@ impl Session for SqlSession {
     }
 
     fn take_usage(&mut self) -> Usage {
-        let mut copies = std::mem::take(&mut *self.used.lock());
+        let mut replicas = std::mem::take(&mut *self.replica_usage.lock());
         // For statements that are not counted, the replica usage is still recorded in the transaction.
-        copies.extend(self.current.txn().into_iter().flat_map(|txn| txn.take_uses()));
-        Usage { copies, reads_followers: self.settings.read_consistency() == ReadConsistency::Follower }
+        replicas.extend(self.current.txn().into_iter().flat_map(|txn| txn.take_replica_accesses()));
+        Usage { replicas, reads_followers: self.settings.read_consistency() == ReadConsistency::Follower }
     }
 
     fn cursor_columns(&self, name: &str) -> Option<Vec<ResultColumn>> {

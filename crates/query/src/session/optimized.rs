@@ -15,7 +15,7 @@ use datafusion::logical_expr::LogicalPlan;
 use std::sync::{Arc, OnceLock};
 
 /// An optimized query.
-pub(super) struct Optimized {
+pub(super) struct OptimizedQuery {
     pub(super) catalog: Arc<Catalog>,
     pub(super) plan: LogicalPlan,
     /// The field that the plan expects for each parameter, by position.
@@ -23,24 +23,24 @@ pub(super) struct Optimized {
     small: OnceLock<Option<SmallPlan>>,
 }
 
-impl Optimized {
+impl OptimizedQuery {
     /// Wraps an optimized plan that has `parameters` parameters.
     ///
     /// # Errors
     /// Fails if a parameter is used with two different types.
-    pub(super) fn new(catalog: Arc<Catalog>, plan: LogicalPlan, parameters: usize) -> Result<Arc<Optimized>> {
+    pub(super) fn new(catalog: Arc<Catalog>, plan: LogicalPlan, parameters: usize) -> Result<Arc<OptimizedQuery>> {
         let mut fields = plan.get_parameter_fields().map_err(read::map_error)?;
         let parameters = (1..=parameters).map(|number| fields.remove(&format!("${number}")).flatten()).collect();
-        Ok(Arc::new(Optimized { catalog, plan, parameters, small: OnceLock::new() }))
+        Ok(Arc::new(OptimizedQuery { catalog, plan, parameters, small: OnceLock::new() }))
     }
 
-    /// Returns true if [`Optimized::compile`] has been called.
+    /// Returns true if [`OptimizedQuery::compile`] has been called.
     pub(super) fn is_compiled(&self) -> bool {
         self.small.get().is_some()
     }
 
     pub(super) fn compile(&self, state: &SessionState, cluster: &dyn Cluster) {
-        self.small.get_or_init(|| SmallPlan::of(&self.plan, self.parameters.len(), state, cluster));
+        self.small.get_or_init(|| SmallPlan::try_compile(&self.plan, self.parameters.len(), state, cluster));
     }
 
     pub(super) fn small(&self) -> Option<&SmallPlan> {
@@ -59,11 +59,11 @@ impl Optimized {
             return Ok(None);
         }
         let each = values.iter().zip(types).zip(&self.parameters);
-        each.map(|((value, ty), wanted)| argument(value, ty, wanted.as_ref(), zone)).collect()
+        each.map(|((value, ty), expected)| argument(value, ty, expected.as_ref(), zone)).collect()
     }
 
     /// Returns the plan with the arguments substituted.
-    pub(super) fn with(&self, arguments: Vec<ScalarValue>) -> Result<LogicalPlan> {
+    pub(super) fn with_arguments(&self, arguments: Vec<ScalarValue>) -> Result<LogicalPlan> {
         if arguments.is_empty() {
             return Ok(self.plan.clone());
         }
@@ -71,19 +71,22 @@ impl Optimized {
     }
 }
 
-fn argument(value: &Value, ty: &SqlType, wanted: Option<&FieldRef>, zone: &Zone) -> Result<Option<ScalarValue>> {
+fn argument(value: &Value, ty: &SqlType, expected: Option<&FieldRef>, zone: &Zone) -> Result<Option<ScalarValue>> {
     let scalar = match value {
         Value::Numeric(unscaled, scale) => ScalarValue::Decimal128(Some(*unscaled), 38, *scale),
         _ => crate::rows::to_scalar(ty, value)?,
     };
-    let Some(wanted) = wanted.map(|field| field.data_type()).filter(|wanted| scalar.data_type() != **wanted) else {
+    let Some(expected) = expected.map(|field| field.data_type()).filter(|expected| scalar.data_type() != **expected)
+    else {
         return Ok(Some(scalar));
     };
     // Arrow converts to and from `timestamptz` in UTC. A plan with literals uses the session's zone.
-    if !zone.is_utc() && SqlType::of_arrow(wanted).is_some_and(|to| zones::matters(&to) != zones::matters(ty)) {
+    if !zone.is_utc()
+        && SqlType::of_arrow(expected).is_some_and(|to| zones::is_zone_dependent(&to) != zones::is_zone_dependent(ty))
+    {
         return Ok(None);
     }
-    let Ok(cast) = scalar.cast_to(wanted) else { return Ok(None) };
+    let Ok(cast) = scalar.cast_to(expected) else { return Ok(None) };
     let same = cast.cast_to(&scalar.data_type()).is_ok_and(|back| back == scalar);
     Ok(same.then_some(cast))
 }

@@ -5,9 +5,9 @@
 
 use super::context::StatementContext;
 use crate::privileges::Identity;
-use crate::read::{ByFragment, map_error};
+use crate::read::{PerFragmentAggregate, map_error};
 use atoll_model::{Result, SiteEngine, Table};
-use atoll_ports::cluster::{FragmentRef, Version};
+use atoll_ports::cluster::{FragmentRef, FragmentVersion};
 use atoll_ports::site::Isolation;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::logical_expr::LogicalPlan;
@@ -16,45 +16,49 @@ use metrics::counter;
 use std::sync::Arc;
 
 /// Approximate fixed overhead of an entry in bytes.
-const ALWAYS: usize = 2048;
+const ENTRY_OVERHEAD_BYTES: usize = 2048;
 
 /// The partial aggregate's plan, the identity that ran it, and the fragment's position.
 type Key = (Arc<(LogicalPlan, Identity)>, usize);
 
-struct Part {
+struct CachedPartial {
     /// The definition of the table that was read.
     table: Arc<Table>,
-    version: Vec<Version>,
+    version: Vec<FragmentVersion>,
     batches: Vec<RecordBatch>,
     bytes: usize,
 }
 
 /// A size-bounded cache of partial aggregates.
-pub(super) struct Partials {
-    parts: moka::sync::Cache<Key, Arc<Part>>,
+pub(super) struct PartialAggregateCache {
+    parts: moka::sync::Cache<Key, Arc<CachedPartial>>,
     capacity: usize,
 }
 
-impl Partials {
+impl PartialAggregateCache {
     /// Creates a cache that holds at most `capacity` bytes.
     pub(super) fn new(capacity: u64) -> Self {
-        let weigh = |_: &Key, part: &Arc<Part>| u32::try_from(part.bytes).unwrap_or(u32::MAX);
+        let weigh = |_: &Key, part: &Arc<CachedPartial>| u32::try_from(part.bytes).unwrap_or(u32::MAX);
         let parts = moka::sync::Cache::builder().max_capacity(capacity).weigher(weigh).build();
-        Partials { parts, capacity: usize::try_from(capacity).unwrap_or(usize::MAX) }
+        PartialAggregateCache { parts, capacity: usize::try_from(capacity).unwrap_or(usize::MAX) }
     }
 
     /// Replaces the aggregates in an optimized plan with their per-fragment partial results. The plan must depend only
     /// on its tables.
-    pub(super) async fn put_into(&self, cx: &StatementContext, mut plan: LogicalPlan) -> Result<LogicalPlan> {
+    pub(super) async fn substitute_partials(
+        &self,
+        cx: &StatementContext,
+        mut plan: LogicalPlan,
+    ) -> Result<LogicalPlan> {
         if cx.txn.options().isolation != Isolation::ReadCommitted || cx.txn.has_writes() {
             return Ok(plan);
         }
-        cx.txn.note_reads();
+        cx.txn.start_recording_reads();
         let catalog = cx.txn.catalog();
         let is_embedded = |site| catalog.sites.get(site).is_some_and(|site| site.engine == SiteEngine::Embedded);
-        for aggregate in &ByFragment::all(&plan).map_err(map_error)? {
+        for aggregate in &PerFragmentAggregate::find_all(&plan).map_err(map_error)? {
             if aggregate.table.table.fragments.iter().all(|fragment| fragment.replicas.iter().all(is_embedded))
-                && let Some(partials) = self.of(cx, aggregate).await?
+                && let Some(partials) = self.get_or_compute(cx, aggregate).await?
             {
                 plan = aggregate.replace(plan, partials).map_err(map_error)?;
             }
@@ -64,23 +68,28 @@ impl Partials {
 
     /// Returns the partial results of all fragments, computing those that are not cached. Returns `None` if they are
     /// too large.
-    async fn of(&self, cx: &StatementContext, aggregate: &ByFragment) -> Result<Option<Vec<RecordBatch>>> {
-        let (what, table) = (Arc::new((aggregate.partial.clone(), cx.access.who.clone())), &aggregate.table.table);
+    async fn get_or_compute(
+        &self,
+        cx: &StatementContext,
+        aggregate: &PerFragmentAggregate,
+    ) -> Result<Option<Vec<RecordBatch>>> {
+        let (plan_key, table) =
+            (Arc::new((aggregate.partial.clone(), cx.access.identity.clone())), &aggregate.table.table);
         let (mut all, mut total) = (vec![], 0);
         for at in aggregate.table.all_fragments() {
-            let key = (what.clone(), at);
+            let key = (plan_key.clone(), at);
             let version = cx.txn.versions(&[FragmentRef { table: table.clone(), at }]).await?;
-            let kept =
+            let cached =
                 self.parts.get(&key).filter(|part| Some(&part.version) == version.as_ref() && part.table == *table);
-            counter!("atoll_refresh_fragments_total", "outcome" => if kept.is_some() { "kept" } else { "read" })
+            counter!("atoll_refresh_fragments_total", "outcome" => if cached.is_some() { "kept" } else { "read" })
                 .increment(1);
-            if let Some(part) = kept {
+            if let Some(part) = cached {
                 total += part.bytes;
                 all.extend_from_slice(&part.batches);
                 continue;
             }
-            let (_, mut stream) = cx.execute(&aggregate.of_fragment(at).map_err(map_error)?).await?;
-            let (mut batches, mut bytes) = (vec![], ALWAYS);
+            let (_, mut stream) = cx.execute(&aggregate.partial_for_fragment(at).map_err(map_error)?).await?;
+            let (mut batches, mut bytes) = (vec![], ENTRY_OVERHEAD_BYTES);
             while let Some(batch) = stream.try_next().await? {
                 bytes += batch.get_array_memory_size();
                 if total + bytes > self.capacity {
@@ -91,7 +100,7 @@ impl Partials {
             total += bytes;
             all.extend_from_slice(&batches);
             if let Some(version) = version {
-                self.parts.insert(key, Arc::new(Part { table: table.clone(), version, batches, bytes }));
+                self.parts.insert(key, Arc::new(CachedPartial { table: table.clone(), version, batches, bytes }));
             }
         }
         Ok(Some(all))

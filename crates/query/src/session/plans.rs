@@ -11,19 +11,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Maximum length of a cached statement in bytes. This bounds the memory of an entry.
-const MAX_TEXT: usize = 16 << 10;
+const MAX_STATEMENT_BYTES: usize = 16 << 10;
 
 /// The key of a plan cache entry.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Key {
     catalog: usize,
-    who: Identity,
+    identity: Identity,
     sql: Arc<str>,
     declared: Vec<Option<SqlType>>,
 }
 
 /// The cache of bound statements.
-pub(crate) struct Plans {
+pub(crate) struct PlanCache {
     /// Each entry keeps its catalog alive, so that no other catalog can have the same address.
     entries: moka::sync::Cache<Key, (Arc<Catalog>, Arc<Prepared>)>,
     /// Syntax trees of single parameterized statements, which are likely to recur.
@@ -32,14 +32,14 @@ pub(crate) struct Plans {
     catalog: AtomicUsize,
 }
 
-fn recurs(sql: &str) -> bool {
-    sql.len() <= MAX_TEXT && sql.contains("$1")
+fn is_likely_to_recur(sql: &str) -> bool {
+    sql.len() <= MAX_STATEMENT_BYTES && sql.contains("$1")
 }
 
-impl Plans {
+impl PlanCache {
     /// Creates a cache that holds at most `capacity` statements.
     pub(crate) fn new(capacity: usize) -> Self {
-        Plans {
+        PlanCache {
             trees: moka::sync::Cache::new(capacity as u64),
             entries: moka::sync::Cache::new(capacity as u64),
             catalog: AtomicUsize::new(0),
@@ -48,12 +48,12 @@ impl Plans {
 
     /// Returns the cached syntax tree for a statement text.
     pub(crate) fn parsed(&self, sql: &str) -> Option<Parsed> {
-        recurs(sql).then(|| self.trees.get(sql))?
+        is_likely_to_recur(sql).then(|| self.trees.get(sql))?
     }
 
     /// Caches the syntax tree of a single statement if it is likely to recur.
-    pub(crate) fn keep_parsed(&self, sql: &str, statement: &Parsed) {
-        if recurs(sql) {
+    pub(crate) fn insert_parsed(&self, sql: &str, statement: &Parsed) {
+        if is_likely_to_recur(sql) {
             self.trees.insert(sql.to_owned(), statement.clone());
         }
     }
@@ -63,18 +63,18 @@ impl Plans {
         &self,
         catalog: &Arc<Catalog>,
         published: &Arc<Catalog>,
-        who: &Identity,
+        identity: &Identity,
         sql: &Arc<str>,
         declared: &[Option<SqlType>],
     ) -> Option<Key> {
-        if !Arc::ptr_eq(catalog, published) || sql.len() > MAX_TEXT {
+        if !Arc::ptr_eq(catalog, published) || sql.len() > MAX_STATEMENT_BYTES {
             return None;
         }
         let address = Arc::as_ptr(catalog) as usize;
         if self.catalog.swap(address, Ordering::Relaxed) != address {
             self.entries.invalidate_all();
         }
-        Some(Key { catalog: address, who: who.clone(), sql: sql.clone(), declared: declared.to_vec() })
+        Some(Key { catalog: address, identity: identity.clone(), sql: sql.clone(), declared: declared.to_vec() })
     }
 
     /// Returns the cached bound statement.
@@ -83,7 +83,7 @@ impl Plans {
     }
 
     /// Caches a bound statement if it is of a kind that requires planning.
-    pub(crate) fn keep(&self, key: Key, catalog: &Arc<Catalog>, prepared: &Arc<Prepared>) {
+    pub(crate) fn insert(&self, key: Key, catalog: &Arc<Catalog>, prepared: &Arc<Prepared>) {
         let planned = prepared
             .plan
             .downcast_ref::<Bound>()

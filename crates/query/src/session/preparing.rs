@@ -17,13 +17,13 @@ use std::sync::Arc;
 
 impl SqlSession {
     /// Prepares a client's statement, as an instance of a shared plan if possible.
-    pub(super) async fn instance_or_bound(
+    pub(super) async fn prepare_statement(
         &mut self,
         sql: Arc<str>,
         statement: Arc<Statement>,
         declared: &[Option<SqlType>],
     ) -> Result<Arc<Prepared>> {
-        let instance = if declared.is_empty() { self.instance(&sql, &statement).await } else { None };
+        let instance = if declared.is_empty() { self.prepare_as_instance(&sql, &statement).await } else { None };
         match instance {
             Some(prepared) => Ok(prepared),
             None => self.bind(sql, statement, declared).await,
@@ -43,13 +43,13 @@ impl SqlSession {
         }
         let state = self.state(&catalog, false)?;
         let binder =
-            bound::Binder { engine: &self.engine.read, state: &state, catalog: &catalog, who: self.identity() };
+            bound::Binder { engine: &self.engine.read, state: &state, catalog: &catalog, identity: self.identity() };
         let (bound, columns) = binder.bind(statement, declared).await?;
         if matches!(bound.kind, Kind::Change) {
             // Type inference ignores planning errors. If it was interrupted, its result must not be cached.
             read::check_planning().map_err(read::map_error)?;
         }
-        let columns = self.known_columns(&bound.statement).unwrap_or(columns);
+        let columns = self.session_result_columns(&bound.statement).unwrap_or(columns);
         let prepared = Arc::new(Prepared {
             sql,
             param_types: bound.param_types.to_vec(),
@@ -59,18 +59,18 @@ impl SqlSession {
             plan: Arc::new(bound),
         });
         if let Some(key) = key {
-            self.engine.plans.keep(key, &catalog, &prepared);
+            self.engine.plans.insert(key, &catalog, &prepared);
         }
         Ok(prepared)
     }
 
     /// Returns the result columns of EXECUTE and FETCH, which depend on session state.
-    fn known_columns(&self, statement: &Statement) -> Option<Vec<ResultColumn>> {
+    fn session_result_columns(&self, statement: &Statement) -> Option<Vec<ResultColumn>> {
         let Statement::Sql(ast) = statement else { return None };
         match ast.as_ref() {
             Ast::Execute { name: Some(name), .. } => {
                 let name = name.0.last().and_then(|p| p.as_ident()).map(fold)?;
-                self.named.get(&name).map(|named| named.prepared.columns.clone())
+                self.sql_prepared.get(&name).map(|named| named.prepared.columns.clone())
             }
             Ast::Fetch { name, .. } => Some(self.cursor_columns(name)),
             _ => None,
@@ -78,25 +78,25 @@ impl SqlSession {
     }
 
     /// Prepares a query as an instance of a shared plan in which its constants are parameters.
-    pub(super) async fn instance(&mut self, sql: &Arc<str>, statement: &Statement) -> Option<Arc<Prepared>> {
+    pub(super) async fn prepare_as_instance(&mut self, sql: &Arc<str>, statement: &Statement) -> Option<Arc<Prepared>> {
         let (general, constants) = constants::generalized(statement)?;
         let text: Arc<str> = general.to_string().into();
         self.plan_key(&self.catalog(), &text, &[])?;
         // Ignore errors here, so that they are reported for the query as it was written.
-        let of = self.bind(text, Arc::new(Statement::Sql(Box::new(general))), &[]).await.ok()?;
-        Instance::prepared(sql, of, &constants)
+        let shared_plan = self.bind(text, Arc::new(Statement::Sql(Box::new(general))), &[]).await.ok()?;
+        Instance::prepared(sql, shared_plan, &constants)
     }
 
     /// Rebinds a statement after the catalog or the session's role has changed.
-    pub(super) async fn bind_again(
+    pub(super) async fn rebind(
         &mut self,
         txn: &Arc<dyn Transaction>,
         prepared: &Prepared,
         bound: &Bound,
     ) -> Result<Arc<Bound>> {
-        let again = self.bind(prepared.sql.clone(), bound.statement.clone(), &declared(bound)).await?;
-        same_columns(prepared, again.columns.iter().map(|c| &c.ty))?;
-        let bound = again
+        let rebound = self.bind(prepared.sql.clone(), bound.statement.clone(), &declared(bound)).await?;
+        check_result_types(prepared, rebound.columns.iter().map(|c| &c.ty))?;
+        let bound = rebound
             .plan
             .clone()
             .downcast::<Bound>()
@@ -120,7 +120,10 @@ impl SqlSession {
 ///
 /// # Errors
 /// SQLSTATE 0A000 if they differ, as in PostgreSQL.
-pub(super) fn same_columns<'t>(prepared: &Prepared, types: impl ExactSizeIterator<Item = &'t SqlType>) -> Result<()> {
+pub(super) fn check_result_types<'t>(
+    prepared: &Prepared,
+    types: impl ExactSizeIterator<Item = &'t SqlType>,
+) -> Result<()> {
     let same = prepared.columns.len() == types.len()
         && prepared.columns.iter().zip(types).all(|(a, ty)| a.ty.pg_oid() == ty.pg_oid());
     if same {

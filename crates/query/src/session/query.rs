@@ -5,9 +5,9 @@
 
 use super::bound::Bound;
 use super::context::{self, StatementContext};
-use super::preparing::same_columns;
+use super::preparing::check_result_types;
 use super::settings::Settings;
-use super::{SqlSession, deadline, locking, shared, timed_out};
+use super::{SqlSession, deadline, locking, timed_out, volatile_ctes};
 use crate::dml;
 use crate::pg::parse::Statement;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
@@ -22,9 +22,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 impl SqlSession {
-    /// Applies [`guarded`] with this session's canceller and settings.
-    pub(super) fn guard(&self, stream: BatchStream) -> BatchStream {
-        guarded(&self.canceller, &self.settings, stream)
+    /// Applies [`cancellable_stream`] with this session's canceller and settings.
+    pub(super) fn make_cancellable(&self, stream: BatchStream) -> BatchStream {
+        cancellable_stream(&self.canceller, &self.settings, stream)
     }
 
     pub(super) async fn query(
@@ -34,28 +34,32 @@ impl SqlSession {
         prepared: &Arc<Prepared>,
         params: Vec<Value>,
     ) -> Result<Execution> {
-        if bound.locks || bound.shares {
-            return Box::pin(settled(self.context(txn, bound, params)?, bound, prepared)).await;
+        if bound.locks || bound.materializes_ctes {
+            return Box::pin(run_with_materialization(self.context(txn, bound, params)?, bound, prepared)).await;
         }
-        let optimized = match bound.optimized(&txn.catalog()).filter(|optimized| optimized.is_compiled()) {
+        let optimized = match bound.cached_plan(&txn.catalog()).filter(|optimized| optimized.is_compiled()) {
             Some(optimized) => optimized,
             None => Box::pin(bound.optimize(&self.context(txn, bound, vec![])?)).await?,
         };
         let small = optimized.small().filter(|_| self.settings.small_plans());
         let was_brief = small.is_some_and(|small| small.is_brief());
         if let Some(small) = small
-            && let Some(arguments) = optimized.arguments(&params, &bound.param_types, &bound.who.zone)?
+            && let Some(arguments) = optimized.arguments(&params, &bound.param_types, &bound.identity.zone)?
             && let Some(batch) = small.run(&**txn, &*self.engine.cluster, arguments).await?
         {
-            return answer(prepared, batch.schema(), stream::iter((batch.num_rows() > 0).then_some(Ok(batch))).boxed());
+            return stream_result(
+                prepared,
+                batch.schema(),
+                stream::iter((batch.num_rows() > 0).then_some(Ok(batch))).boxed(),
+            );
         }
         let (cx, bound, prepared) = (self.context(txn, bound, params)?, bound.clone(), prepared.clone());
-        let general = Box::pin(async move { begun(&cx, &bound.plan(&cx).await?, &prepared).await });
+        let general = Box::pin(async move { start_query(&cx, &bound.plan(&cx).await?, &prepared).await });
         // A query expected to be brief started on a thread shared with other connections, so move it to the worker
         // runtime.
         let Some(workers) = self.engine.workers.get().filter(|_| was_brief) else { return general.await };
         let task = {
-            let _there = workers.enter();
+            let _runtime_guard = workers.enter();
             SpawnedTask::spawn(general)
         };
         task.join_unwind()
@@ -65,12 +69,12 @@ impl SqlSession {
 }
 
 /// Runs a query with parts that must be materialized before planning, because they lock rows or must run exactly once.
-async fn settled(cx: StatementContext, bound: &Bound, prepared: &Prepared) -> Result<Execution> {
+async fn run_with_materialization(cx: StatementContext, bound: &Bound, prepared: &Prepared) -> Result<Execution> {
     let Statement::Sql(ast) = bound.statement.as_ref() else { return Err(Error::internal("statement is not a query")) };
     let mut ast = ast.as_ref().clone();
     dml::params::substitute(&mut ast, &cx.param_types, &cx.params)?;
-    locking::settle_subqueries(&cx, &mut ast).await?;
-    shared::settle(&cx, &mut ast).await?;
+    locking::materialize_locking_subqueries(&cx, &mut ast).await?;
+    volatile_ctes::materialize_volatile_ctes(&cx, &mut ast).await?;
     if let Ast::Query(query) = &ast
         && !query.locks.is_empty()
     {
@@ -78,22 +82,22 @@ async fn settled(cx: StatementContext, bound: &Bound, prepared: &Prepared) -> Re
         return Ok(Execution::Rows { columns: prepared.columns.clone(), rows, tag: "SELECT" });
     }
     let plan = context::plan(&cx.state, ast).await?;
-    begun(&cx, &cx.engine.optimize(&cx.state, &plan)?, prepared).await
+    start_query(&cx, &cx.engine.optimize(&cx.state, &plan)?, prepared).await
 }
 
 /// Starts a plan and waits for its first batch.
-async fn begun(cx: &StatementContext, plan: &LogicalPlan, prepared: &Prepared) -> Result<Execution> {
+async fn start_query(cx: &StatementContext, plan: &LogicalPlan, prepared: &Prepared) -> Result<Execution> {
     let (schema, stream) = cx.execute(plan).await?;
-    let mut stream = guarded(&cx.canceller, &cx.access.settings, stream).peekable();
+    let mut stream = cancellable_stream(&cx.canceller, &cx.access.settings, stream).peekable();
     if let Some(Err(error)) = Pin::new(&mut stream).next_if(Result::is_err).await {
         return Err(error);
     }
-    answer(prepared, schema, stream.boxed())
+    stream_result(prepared, schema, stream.boxed())
 }
 
-fn answer(prepared: &Prepared, schema: SchemaRef, stream: BatchStream) -> Result<Execution> {
+fn stream_result(prepared: &Prepared, schema: SchemaRef, stream: BatchStream) -> Result<Execution> {
     let types = context::types_of(&schema)?;
-    same_columns(prepared, types.iter())?;
+    check_result_types(prepared, types.iter())?;
     // A parameter can give a result a larger scale than was described before its value was known.
     let mut columns = prepared.columns.clone();
     for (column, ty) in columns.iter_mut().zip(types) {
@@ -107,7 +111,7 @@ fn answer(prepared: &Prepared, schema: SchemaRef, stream: BatchStream) -> Result
 }
 
 /// Wraps a stream so that it fails on a cancel request or when `statement_timeout` expires.
-fn guarded(canceller: &Arc<Canceller>, settings: &Settings, stream: BatchStream) -> BatchStream {
+fn cancellable_stream(canceller: &Arc<Canceller>, settings: &Settings, stream: BatchStream) -> BatchStream {
     let canceller = canceller.clone();
     let timeout = settings.statement_timeout();
     let stop = async move {

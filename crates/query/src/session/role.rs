@@ -4,7 +4,7 @@
 
 use super::SqlSession;
 use super::bound::Bound;
-use crate::privileges::Footing;
+use crate::privileges::AuthorizationContext;
 use atoll_model::{Catalog, Error, ErrorKind, Result};
 use std::sync::Arc;
 
@@ -12,23 +12,23 @@ impl SqlSession {
     /// Checks that the session's role may run a statement against `catalog`. Every execution path must call this after
     /// the transaction has begun the statement, because that may switch it to a newer catalog.
     pub(super) fn authorize(&mut self, bound: &Bound, catalog: Arc<Catalog>) -> Result<()> {
-        let footing = self.footing(catalog);
+        let auth = self.authorization_context(catalog);
         let role = &self.settings.identity().current_user;
-        if self.authority.suffices(&footing, role) {
+        if self.authority.skips_checks(&auth, role) {
             return Ok(());
         }
-        bound.checked.check(&bound.statement, &footing, role)
+        bound.checked.check(&bound.statement, &auth, role)
     }
 
     /// Returns the authorization context for a transaction that sees `catalog`.
-    pub(super) fn footing(&self, catalog: Arc<Catalog>) -> Footing {
-        Footing::of(catalog, self.engine.cluster.catalog())
+    pub(super) fn authorization_context(&self, catalog: Arc<Catalog>) -> AuthorizationContext {
+        AuthorizationContext::new(catalog, self.engine.cluster.catalog())
     }
 
     /// Executes SET ROLE. The session user must be a member of the role.
     pub(super) fn set_role(&mut self, role: Option<&str>, local: bool) -> Result<()> {
-        let footing = self.footing(self.catalog());
-        let catalog = footing.in_force();
+        let auth = self.authorization_context(self.catalog());
+        let catalog = auth.current();
         if let Some(role) = role {
             if !catalog.roles.contains_key(role) {
                 return Err(Error::new(ErrorKind::InvalidParameterValue, format!("role \"{role}\" does not exist")));

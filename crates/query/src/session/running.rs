@@ -21,10 +21,10 @@ use std::time::{Duration, Instant};
 const MAX_ATTEMPTS: u32 = 10;
 
 /// The delay before a retry. After a lost site, it is multiplied by the number of attempts.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Maximum time that a statement waits for the next term.
-const TERM: Duration = Duration::from_secs(5);
+const TERM_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl SqlSession {
     pub(super) async fn run(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
@@ -37,63 +37,65 @@ impl SqlSession {
             .clone()
             .downcast::<Bound>()
             .map_err(|_| Error::internal("statement was prepared by a different engine"))?;
-        self.take_over_settings();
+        self.apply_pending_settings();
         // Everything off the keyed fast path is boxed, here and in `run_bound`. This future is created for every
         // statement, and is as large as the largest future that it contains.
         if matches!(bound.kind, Kind::Control) {
             return Box::pin(self.control(&bound, &prepared.sql, &params)).await;
         }
         if !self.cursors.is_empty() {
-            Box::pin(self.keep_cursors()).await?;
+            Box::pin(self.materialize_cursors()).await?;
         }
         if self.advisory.has_any() {
             Box::pin(self.advisory.confirm()).await?;
         }
         // True if the statement is the first in its transaction, so a rollback loses no earlier work.
-        let alone = self.current.txn().is_none();
-        let reads_once = alone && matches!(bound.kind, Kind::Query) && !bound.locks;
-        let mut txn = self.transaction_of(reads_once)?;
-        let mut begun = txn.begin_statement().await;
+        let is_first_statement = self.current.txn().is_none();
+        let reads_once = is_first_statement && matches!(bound.kind, Kind::Query) && !bound.locks;
+        let mut txn = self.statement_transaction(reads_once)?;
+        let mut begin_result = txn.begin_statement().await;
         if exceed_scale(&bound.param_types, &params) {
             operands::shorten(&bound, &txn.catalog(), &mut params);
         }
-        let (mut attempt, mut since) = (0, None);
+        let (mut attempt, mut waiting_since) = (0, None);
         loop {
-            let done = match begun {
+            let done = match begin_result {
                 Ok(()) => self.run_bound(&txn, &bound, prepared, &params).await,
                 Err(error) => Err(error),
             };
             // DDL committed between the start of the statement and its table lock, which it now holds.
             match done {
                 Err(e)
-                    if e.is_before_any_effect()
-                        && attempt < MAX_ATTEMPTS
-                        && may_begin_anew(&txn, &bound, reads_once) =>
+                    if e.is_before_any_effect() && attempt < MAX_ATTEMPTS && can_restart(&txn, &bound, reads_once) =>
                 {
                     attempt += 1;
-                    begun = txn.begin_statement().await;
+                    begin_result = txn.begin_statement().await;
                 }
                 // A replica's site is down. Nothing has been done yet, so retry without that replica.
-                Err(_) if alone && attempt < MAX_ATTEMPTS && txn.lost_copy().is_some() => {
+                Err(_) if is_first_statement && attempt < MAX_ATTEMPTS && txn.failed_replica_site().is_some() => {
                     attempt += 1;
-                    let site = txn.lost_copy();
+                    let site = txn.failed_replica_site();
                     self.current.rollback();
                     if let Some(site) = site {
-                        self.engine.cluster.maintenance().set_aside(site).await?;
+                        self.engine.cluster.maintenance().wait_until_marked_stale(site).await?;
                     }
                     if attempt > 1 {
                         // The health check still reached the site, as happens with a node that is about to stop.
-                        tokio::time::sleep(attempt * PAUSE).await;
+                        tokio::time::sleep(attempt * RETRY_DELAY).await;
                     }
-                    txn = self.transaction_of(reads_once)?;
-                    begun = txn.begin_statement().await;
+                    txn = self.statement_transaction(reads_once)?;
+                    begin_result = txn.begin_statement().await;
                 }
                 // The node is between terms and the statement had no effect, so retry it in the next term.
-                Err(e) if alone && is_between_terms(&e) && since.get_or_insert_with(Instant::now).elapsed() < TERM => {
+                Err(e)
+                    if is_first_statement
+                        && is_between_terms(&e)
+                        && waiting_since.get_or_insert_with(Instant::now).elapsed() < TERM_WAIT_TIMEOUT =>
+                {
                     self.current.rollback();
-                    tokio::time::sleep(PAUSE).await;
-                    txn = self.transaction_of(reads_once)?;
-                    begun = txn.begin_statement().await;
+                    tokio::time::sleep(RETRY_DELAY).await;
+                    txn = self.statement_transaction(reads_once)?;
+                    begin_result = txn.begin_statement().await;
                 }
                 done => return done,
             }
@@ -108,22 +110,22 @@ impl SqlSession {
         params: &[Value],
     ) -> Result<Execution> {
         let catalog = txn.catalog();
-        let keeps_answers = self.settings.cache_ttl().is_some() || !catalog.cache_ttls.is_empty();
+        let uses_result_cache = self.settings.cache_ttl().is_some() || !catalog.cache_ttls.is_empty();
         self.authorize(bound, catalog)?;
-        let again;
+        let rebound;
         let mut bound = bound;
-        if bound.who != *self.identity() && matches!(bound.kind, Kind::Query | Kind::Keyed(_)) {
-            again = Box::pin(self.bind_again(txn, prepared, bound)).await?;
-            bound = &again;
+        if bound.identity != *self.identity() && matches!(bound.kind, Kind::Query | Kind::Keyed(_)) {
+            rebound = Box::pin(self.rebind(txn, prepared, bound)).await?;
+            bound = &rebound;
         }
-        if keeps_answers && let Some(question) = self.question(&**txn, bound, prepared, params)? {
+        if uses_result_cache && let Some(lookup) = self.cache_lookup(&**txn, bound, prepared, params)? {
             let engine = self.engine.clone();
             return Box::pin(async move {
-                match engine.cache.find(&question, &**txn, &prepared.columns).await? {
-                    Some(answer) => Ok(answer),
+                match engine.cache.find(&lookup, &**txn, &prepared.columns).await? {
+                    Some(cached) => Ok(cached),
                     None => {
                         let found = self.run_kind(txn, bound, prepared, params).await?;
-                        engine.cache.keep(question, &**txn, found).await
+                        engine.cache.store(lookup, &**txn, found).await
                     }
                 }
             })
@@ -141,37 +143,37 @@ impl SqlSession {
     ) -> Result<Execution> {
         match &bound.kind {
             Kind::Keyed(plan) if exceed_scale(&bound.param_types, params) => {
-                if plan.reads() {
+                if plan.is_read_only() {
                     Box::pin(self.query(txn, bound, prepared, params.to_vec())).await
                 } else {
                     Box::pin(self.change(txn, bound, prepared, params.to_vec())).await
                 }
             }
-            Kind::Keyed(plan) => match keyed::run(plan, txn, &bound.param_types, params, &bound.who.zone).await? {
+            Kind::Keyed(plan) => match keyed::run(plan, txn, &bound.param_types, params, &bound.identity.zone).await? {
                 Some(done) => Ok(done),
-                None => Box::pin(self.run_anew(txn, bound, prepared, params)).await,
+                None => Box::pin(self.rebind_and_run(txn, bound, prepared, params)).await,
             },
             Kind::Query => Box::pin(self.query(txn, bound, prepared, params.to_vec())).await,
             Kind::Change => Box::pin(self.change(txn, bound, prepared, params.to_vec())).await,
             Kind::Explain => Box::pin(self.explain(txn, bound, params.to_vec())).await,
             Kind::Copy => Box::pin(self.copy(txn, bound, params.to_vec())).await,
-            Kind::Ddl => Box::pin(self.define(txn, bound, params.to_vec())).await,
+            Kind::Ddl => Box::pin(self.run_ddl(txn, bound, params.to_vec())).await,
             Kind::Control => Err(Error::internal("control statement reached the query executor")),
         }
     }
 
     /// Rebinds and runs a keyed statement whose catalog has changed.
-    async fn run_anew(
+    async fn rebind_and_run(
         &mut self,
         txn: &Arc<dyn Transaction>,
         bound: &Arc<Bound>,
         prepared: &Arc<Prepared>,
         params: &[Value],
     ) -> Result<Execution> {
-        let bound = self.bind_again(txn, prepared, bound).await?;
+        let bound = self.rebind(txn, prepared, bound).await?;
         match &bound.kind {
             Kind::Keyed(plan) => {
-                keyed::run(plan, txn, &bound.param_types, params, &bound.who.zone).await?.ok_or_else(|| {
+                keyed::run(plan, txn, &bound.param_types, params, &bound.identity.zone).await?.ok_or_else(|| {
                     Error::new(
                         ErrorKind::SerializationFailure,
                         "could not complete statement due to repeated concurrent changes of the table definition",
@@ -192,11 +194,11 @@ fn is_between_terms(error: &Error) -> bool {
 
 /// Returns true if a statement that has had no effect may restart with a newer catalog. A query with DML in WITH may
 /// not, because another part of it may have changed rows.
-fn may_begin_anew(txn: &Arc<dyn Transaction>, bound: &Bound, reads_once: bool) -> bool {
-    let one = match (&bound.kind, bound.statement.as_ref()) {
+fn can_restart(txn: &Arc<dyn Transaction>, bound: &Bound, reads_once: bool) -> bool {
+    let is_single_step = match (&bound.kind, bound.statement.as_ref()) {
         (Kind::Keyed(_) | Kind::Copy, _) => true,
         (Kind::Change, Statement::Sql(ast)) => !matches!(ast.as_ref(), Ast::Query(_)),
         _ => reads_once,
     };
-    one && txn.options().isolation == Isolation::ReadCommitted
+    is_single_step && txn.options().isolation == Isolation::ReadCommitted
 }

@@ -51,7 +51,7 @@ impl SqlSession {
             }
             Set::SetTimeZone { value, local } => {
                 let value = match value {
-                    Expr::Interval(ahead) => Some(hours(&ahead.value)?),
+                    Expr::Interval(offset) => Some(hours(&offset.value)?),
                     value => {
                         (!is_default(value)).then(|| setting_value(value)).filter(|v| !v.eq_ignore_ascii_case("local"))
                     }
@@ -122,7 +122,7 @@ impl SqlSession {
         if modes(&options) == modes(&before) {
             return Ok(());
         }
-        let what = if options.read_consistency == before.read_consistency {
+        let setting = if options.read_consistency == before.read_consistency {
             "TRANSACTION ISOLATION LEVEL"
         } else {
             "atoll.read_consistency"
@@ -130,13 +130,13 @@ impl SqlSession {
         if self.current.is_used() {
             return Err(Error::new(
                 ErrorKind::ActiveTransaction,
-                format!("SET {what} must be called before any query"),
+                format!("SET {setting} must be called before any query"),
             ));
         }
         if self.current.savepoints() > 0 {
             return Err(Error::new(
                 ErrorKind::ActiveTransaction,
-                format!("SET {what} must not be called in a subtransaction"),
+                format!("SET {setting} must not be called in a subtransaction"),
             ));
         }
         self.block_options = Some(options);
@@ -153,13 +153,13 @@ impl SqlSession {
 /// Converts an interval to the hour offset that the `TimeZone` setting expects.
 fn hours(interval: &Expr) -> Result<String> {
     let text = setting_value(interval);
-    let ahead = atoll_model::text::parse_interval(&text)?;
-    if ahead.months != 0 || ahead.days != 0 {
+    let offset = atoll_model::text::parse_interval(&text)?;
+    if offset.months != 0 || offset.days != 0 {
         let message = format!("invalid value for parameter \"TimeZone\": \"{text}\"");
         return Err(Error::new(ErrorKind::InvalidParameterValue, message)
             .hint("A time zone interval cannot contain months or days."));
     }
-    Ok((ahead.micros as f64 / 3.6e9).to_string())
+    Ok((offset.micros as f64 / 3.6e9).to_string())
 }
 
 pub(super) fn apply_modes(options: &mut BranchOptions, modes: &[TransactionMode]) -> Result<()> {

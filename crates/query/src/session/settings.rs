@@ -17,7 +17,7 @@ use std::time::Duration;
 pub(crate) const SERVER_VERSION: &str = "15.0 (Atoll 0.1.0)";
 
 /// Settings that are reported to the client when they change.
-const REPORTED: [&str; 13] = [
+const REPORTED_SETTINGS: [&str; 13] = [
     "server_version",
     "server_encoding",
     "client_encoding",
@@ -35,7 +35,7 @@ const REPORTED: [&str; 13] = [
 ];
 
 /// The names and defaults of all built-in settings, including those that have no effect.
-const KNOWN: [(&str, &str); 67] = [
+const BUILTIN_SETTINGS: [(&str, &str); 67] = [
     ("application_name", ""),
     ("atoll.cache_ttl", "tables"),
     ("atoll.forwarding", "on"),
@@ -106,7 +106,7 @@ const KNOWN: [(&str, &str); 67] = [
 ];
 
 /// Read-only settings that describe the server or the session.
-const FIXED: [&str; 12] = [
+const READ_ONLY_SETTINGS: [&str; 12] = [
     LAST_WRITE,
     "in_hot_standby",
     "integer_datetimes",
@@ -122,7 +122,7 @@ const FIXED: [&str; 12] = [
 ];
 
 /// The settings that SET ROLE changes and RESET ALL leaves unchanged.
-const OF_ROLE: [&str; 2] = ["role", "is_superuser"];
+const ROLE_SETTINGS: [&str; 2] = ["role", "is_superuser"];
 
 /// Maximum number of user-defined settings in a session.
 const MAX_CUSTOM: usize = 1024;
@@ -136,21 +136,21 @@ pub(crate) struct Settings {
     custom: BTreeMap<String, String>,
     changed: Vec<&'static str>,
     /// The values that SET LOCAL has overridden, which are restored when the transaction ends.
-    beneath: BTreeMap<String, Option<String>>,
-    effective: Effective,
+    saved_by_local: BTreeMap<String, Option<String>>,
+    effective: ParsedSettings,
     pub(super) clock: ClockChange,
     identity: Identity,
 }
 
 /// A resolved setting name.
-enum Name {
-    Known(&'static str),
+enum SettingName {
+    Builtin(&'static str),
     Custom(String),
 }
 
 /// The parsed values of the settings that every statement reads. Recomputed when a setting changes.
 #[derive(Clone, Copy, Debug, Default)]
-struct Effective {
+struct ParsedSettings {
     lock_timeout: Duration,
     statement_timeout: Duration,
     isolation: Isolation,
@@ -164,10 +164,10 @@ struct Effective {
     reports_writes: bool,
 }
 
-impl Effective {
+impl ParsedSettings {
     fn of(values: &BTreeMap<&'static str, String>) -> Self {
-        let time = |name: &str| duration(&values[name].to_ascii_lowercase()).unwrap_or_default();
-        Effective {
+        let time = |name: &str| parse_duration(&values[name].to_ascii_lowercase()).unwrap_or_default();
+        ParsedSettings {
             lock_timeout: time("lock_timeout"),
             statement_timeout: time("statement_timeout"),
             isolation: isolation(&values["default_transaction_isolation"]).unwrap_or_default(),
@@ -182,7 +182,7 @@ impl Effective {
             reports_writes: values["atoll.report_writes"] == "on",
             forwarding: Forwarding::named(&values["atoll.forwarding"]),
             small_plans: values["atoll.small_plans"] == "on",
-            cache_ttl: duration(&values["atoll.cache_ttl"]),
+            cache_ttl: parse_duration(&values["atoll.cache_ttl"]),
         }
     }
 }
@@ -190,29 +190,30 @@ impl Effective {
 impl Settings {
     /// Creates the settings with their default values.
     pub(crate) fn new(lock_timeout: Duration, synchronous_commit: bool) -> Self {
-        let mut values: BTreeMap<&'static str, String> = KNOWN.iter().map(|(k, v)| (*k, (*v).to_owned())).collect();
-        values.insert("lock_timeout", shown(lock_timeout));
+        let mut values: BTreeMap<&'static str, String> =
+            BUILTIN_SETTINGS.iter().map(|(k, v)| (*k, (*v).to_owned())).collect();
+        values.insert("lock_timeout", format_duration(lock_timeout));
         values.insert("synchronous_commit", if synchronous_commit { "on" } else { "off" }.into());
         Settings {
             defaults: values.clone(),
-            effective: Effective::of(&values),
+            effective: ParsedSettings::of(&values),
             identity: Identity::of(&values["session_authorization"]),
             values,
             custom: BTreeMap::new(),
             changed: vec![],
             clock: ClockChange::default(),
-            beneath: BTreeMap::new(),
+            saved_by_local: BTreeMap::new(),
         }
     }
 
-    fn canonical(name: &str) -> Result<Name> {
-        if let Some((known, _)) = KNOWN.iter().find(|(k, _)| k.eq_ignore_ascii_case(name)) {
-            return Ok(Name::Known(known));
+    fn canonical(name: &str) -> Result<SettingName> {
+        if let Some((known, _)) = BUILTIN_SETTINGS.iter().find(|(k, _)| k.eq_ignore_ascii_case(name)) {
+            return Ok(SettingName::Builtin(known));
         }
         // The `atoll.` prefix is reserved, so that a misspelled name is reported.
         match name.split_once('.') {
             Some((prefix, rest)) if !prefix.is_empty() && !rest.is_empty() && !prefix.eq_ignore_ascii_case("atoll") => {
-                Ok(Name::Custom(name.to_lowercase()))
+                Ok(SettingName::Custom(name.to_lowercase()))
             }
             _ => Err(unrecognized(name)),
         }
@@ -224,16 +225,18 @@ impl Settings {
     /// `UndefinedObject`.
     pub(crate) fn get(&self, name: &str) -> Result<&str> {
         match Self::canonical(name)? {
-            Name::Known(name) => Ok(&self.values[name]),
-            Name::Custom(custom) => self.custom.get(&custom).map(String::as_str).ok_or_else(|| unrecognized(name)),
+            SettingName::Builtin(name) => Ok(&self.values[name]),
+            SettingName::Custom(custom) => {
+                self.custom.get(&custom).map(String::as_str).ok_or_else(|| unrecognized(name))
+            }
         }
     }
 
     /// Returns the name of a setting as SHOW displays it.
-    pub(crate) fn shown_name(name: &str) -> String {
+    pub(crate) fn display_name(name: &str) -> String {
         match Self::canonical(name) {
-            Ok(Name::Known(known)) => known.to_owned(),
-            Ok(Name::Custom(custom)) => custom,
+            Ok(SettingName::Builtin(known)) => known.to_owned(),
+            Ok(SettingName::Custom(custom)) => custom,
             Err(_) => name.to_owned(),
         }
     }
@@ -249,18 +252,18 @@ impl Settings {
     /// `UndefinedObject`, or `InvalidParameterValue` for a value that Atoll does not support.
     pub(crate) fn set(&mut self, name: &str, value: Option<&str>) -> Result<()> {
         match Self::canonical(name)? {
-            Name::Known(SESSION_CLOCK) => self.clock.set(value)?,
-            Name::Known(name) => {
+            SettingName::Builtin(SESSION_CLOCK) => self.clock.set(value)?,
+            SettingName::Builtin(name) => {
                 let value = match value {
-                    None if FIXED.contains(&name) => return Err(fixed(name)),
+                    None if READ_ONLY_SETTINGS.contains(&name) => return Err(read_only_error(name)),
                     None => self.defaults[name].clone(),
-                    Some(v) => self.checked(name, v)?,
+                    Some(v) => self.validate(name, v)?,
                 };
                 self.put(name, value);
-                self.beneath.remove(name);
+                self.saved_by_local.remove(name);
             }
-            Name::Custom(name) => {
-                self.beneath.remove(&name);
+            SettingName::Custom(name) => {
+                self.saved_by_local.remove(&name);
                 self.put_custom(name, value.map(str::to_owned).or(Some(String::new())))?;
             }
         }
@@ -273,24 +276,24 @@ impl Settings {
     /// The same errors as [`Settings::set`].
     pub(crate) fn set_local(&mut self, name: &str, value: Option<&str>) -> Result<()> {
         let (name, before) = match Self::canonical(name)? {
-            Name::Known(name) => (name.to_owned(), Some(self.values[name].clone())),
-            Name::Custom(name) => {
+            SettingName::Builtin(name) => (name.to_owned(), Some(self.values[name].clone())),
+            SettingName::Custom(name) => {
                 let before = self.custom.get(&name).cloned();
                 (name, before)
             }
         };
-        let before = self.beneath.get(&name).cloned().unwrap_or(before);
+        let before = self.saved_by_local.get(&name).cloned().unwrap_or(before);
         self.set(&name, value)?;
-        self.beneath.insert(name, before);
+        self.saved_by_local.insert(name, before);
         Ok(())
     }
 
     /// Restores the values that SET LOCAL overrode. Call it when the transaction ends.
     pub(crate) fn end_local(&mut self) {
-        for (name, value) in std::mem::take(&mut self.beneath) {
+        for (name, value) in std::mem::take(&mut self.saved_by_local) {
             match (Self::canonical(&name), value) {
-                (Ok(Name::Known(name)), Some(value)) => self.put(name, value),
-                (Ok(Name::Custom(name)), value) => {
+                (Ok(SettingName::Builtin(name)), Some(value)) => self.put(name, value),
+                (Ok(SettingName::Custom(name)), value) => {
                     // Restoring an earlier value cannot exceed the limit.
                     let _ = self.put_custom(name, value);
                 }
@@ -301,7 +304,7 @@ impl Settings {
 
     /// Returns true if SET LOCAL has changed any setting.
     pub(crate) fn has_local(&self) -> bool {
-        !self.beneath.is_empty()
+        !self.saved_by_local.is_empty()
     }
 
     /// Restores the settings from an earlier copy.
@@ -310,7 +313,7 @@ impl Settings {
             self.put(name, value.clone());
         }
         self.custom.clone_from(&before.custom);
-        self.beneath.clone_from(&before.beneath);
+        self.saved_by_local.clone_from(&before.saved_by_local);
     }
 
     fn put(&mut self, name: &'static str, value: String) {
@@ -328,7 +331,7 @@ impl Settings {
                 self.identity.zone = zone.with_dates(self.dates());
             }
             self.changed.push(name);
-            self.effective = Effective::of(&self.values);
+            self.effective = ParsedSettings::of(&self.values);
         }
     }
 
@@ -357,13 +360,13 @@ impl Settings {
     /// Executes RESET ALL. As in PostgreSQL, the role is not reset.
     pub(crate) fn reset(&mut self) {
         for (name, value) in self.defaults.clone() {
-            if !OF_ROLE.contains(&name) {
+            if !ROLE_SETTINGS.contains(&name) {
                 self.put(name, value);
             }
         }
         self.custom.clear();
         self.clock.reset();
-        self.beneath.retain(|name, _| OF_ROLE.contains(&name.as_str()));
+        self.saved_by_local.retain(|name, _| ROLE_SETTINGS.contains(&name.as_str()));
     }
 
     pub(crate) fn request_id(&self) -> Option<&str> {
@@ -374,7 +377,7 @@ impl Settings {
         self.effective.reports_writes
     }
 
-    fn checked(&self, name: &'static str, value: &str) -> Result<String> {
+    fn validate(&self, name: &'static str, value: &str) -> Result<String> {
         let invalid = || {
             Error::new(ErrorKind::InvalidParameterValue, format!("invalid value for parameter \"{name}\": \"{value}\""))
         };
@@ -408,7 +411,7 @@ impl Settings {
             | "statement_timeout"
             | "atoll.cache_ttl"
             | "idle_in_transaction_session_timeout"
-            | "deadlock_timeout" => duration(&lower).map(shown).ok_or_else(invalid),
+            | "deadlock_timeout" => parse_duration(&lower).map(format_duration).ok_or_else(invalid),
             "synchronous_commit" => match lower.as_str() {
                 "on" | "off" | "local" | "remote_write" | "remote_apply" => Ok(lower),
                 "true" | "yes" | "1" => Ok("on".into()),
@@ -416,15 +419,16 @@ impl Settings {
                 _ => Err(invalid()),
             },
             // RESET is allowed, because the value is always the session user.
-            "session_authorization" => Err(fixed(name)),
-            _ if FIXED.contains(&name) => Err(fixed(name)),
+            "session_authorization" => Err(read_only_error(name)),
+            _ if READ_ONLY_SETTINGS.contains(&name) => Err(read_only_error(name)),
             // Changing the role needs a membership check against the catalog. See [`Settings::set_role`].
             "role" => {
                 Err(Error::unsupported("parameter \"role\" cannot be set in this context")
                     .hint("Use SET ROLE instead."))
             }
             // A setting whose default is `on` or `off` is a Boolean.
-            _ if KNOWN.iter().any(|(k, v)| *k == name && matches!(*v, "on" | "off")) => match lower.as_str() {
+            _ if BUILTIN_SETTINGS.iter().any(|(k, v)| *k == name && matches!(*v, "on" | "off")) => match lower.as_str()
+            {
                 "on" | "true" | "yes" | "1" | "t" | "y" => Ok("on".into()),
                 "off" | "false" | "no" | "0" | "f" | "n" => Ok("off".into()),
                 _ => Err(invalid().hint("The parameter requires a Boolean value.")),
@@ -442,38 +446,38 @@ impl Settings {
     /// membership.
     pub(crate) fn set_role(&mut self, role: Option<&str>, superuser: bool, local: bool) {
         let superuser = if superuser { "on" } else { "off" };
-        for (name, value) in OF_ROLE.into_iter().zip([role.unwrap_or("none"), superuser]) {
+        for (name, value) in ROLE_SETTINGS.into_iter().zip([role.unwrap_or("none"), superuser]) {
             if local {
                 let before = Some(self.values[name].clone());
-                self.beneath.entry(name.into()).or_insert(before);
+                self.saved_by_local.entry(name.into()).or_insert(before);
             } else {
-                self.beneath.remove(name);
+                self.saved_by_local.remove(name);
             }
             self.put(name, value.into());
         }
     }
 
     /// Sets the session user and its superuser flag, without validation.
-    pub(crate) fn connected(&mut self, user: &str, superuser: bool) {
-        self.state("session_authorization", user);
-        self.state("is_superuser", if superuser { "on" } else { "off" });
+    pub(crate) fn set_session_user(&mut self, user: &str, superuser: bool) {
+        self.set_value_and_default("session_authorization", user);
+        self.set_value_and_default("is_superuser", if superuser { "on" } else { "off" });
         self.identity = Identity::of(user);
     }
 
     /// Makes the current values the defaults for RESET. Call it after applying the startup settings.
-    pub(crate) fn opened(&mut self) {
+    pub(crate) fn save_as_defaults(&mut self) {
         self.defaults.clone_from(&self.values);
         self.changed.clear();
     }
 
-    fn state(&mut self, name: &'static str, value: &str) {
+    fn set_value_and_default(&mut self, name: &'static str, value: &str) {
         self.values.insert(name, value.to_owned());
         self.defaults.insert(name, value.to_owned());
     }
 
     /// Returns the settings to report to the client at startup.
     pub(crate) fn reported(&self) -> Vec<(String, String)> {
-        REPORTED.iter().map(|k| ((*k).to_owned(), self.values[k].clone())).collect()
+        REPORTED_SETTINGS.iter().map(|k| ((*k).to_owned(), self.values[k].clone())).collect()
     }
 
     /// Returns true if there may be changes to report to the client.
@@ -484,7 +488,11 @@ impl Settings {
     /// Returns the reportable settings that have changed since the last call.
     pub(crate) fn take_changed(&mut self) -> Vec<(String, String)> {
         let changed = std::mem::take(&mut self.changed);
-        changed.into_iter().filter(|k| REPORTED.contains(k)).map(|k| (k.to_owned(), self.values[k].clone())).collect()
+        changed
+            .into_iter()
+            .filter(|k| REPORTED_SETTINGS.contains(k))
+            .map(|k| (k.to_owned(), self.values[k].clone()))
+            .collect()
     }
 
     /// Returns `lock_timeout`.
@@ -556,7 +564,7 @@ pub(crate) fn mode(options: &BranchOptions, name: &str) -> Option<&'static str> 
     }
 }
 
-fn fixed(name: &str) -> Error {
+fn read_only_error(name: &str) -> Error {
     Error::new(ErrorKind::CantChangeParameter, format!("parameter \"{name}\" cannot be changed"))
 }
 
@@ -565,7 +573,7 @@ fn unrecognized(name: &str) -> Error {
 }
 
 /// Formats a duration as SHOW does, in the largest unit that gives a whole number.
-fn shown(duration: Duration) -> String {
+fn format_duration(duration: Duration) -> String {
     let ms = duration.as_millis();
     match ms {
         0 => "0".into(),
@@ -577,7 +585,7 @@ fn shown(duration: Duration) -> String {
     }
 }
 
-fn duration(text: &str) -> Option<Duration> {
+fn parse_duration(text: &str) -> Option<Duration> {
     let text = text.trim();
     let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(split);

@@ -7,7 +7,7 @@
 use super::SqlSession;
 use crate::pg::parse::Splitting;
 use crate::{ddl, privileges};
-use atoll_model::{Catalog, Error, ErrorKind, Fragmentation, Reshape, Result, SqlType, Table, Value};
+use atoll_model::{Catalog, Error, ErrorKind, Fragmentation, RepartitionOp, Result, SqlType, Table, Value};
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_ports::splits::HotFragment;
 use datafusion::sql::sqlparser::ast::Expr;
@@ -23,7 +23,7 @@ pub(super) fn columns(statement: &Splitting) -> Vec<ResultColumn> {
 impl SqlSession {
     pub(super) async fn split(&mut self, statement: &Splitting) -> Result<Execution> {
         let catalog = self.engine.cluster.catalog();
-        let (tag, command, what) = match statement {
+        let (tag, command, privilege_action) = match statement {
             Splitting::Split { .. } => ("SPLIT FRAGMENT", None, "split a fragment"),
             Splitting::Merge { .. } => ("MERGE FRAGMENTS", None, "merge fragments"),
             Splitting::Salt { buckets: Some(_), .. } => ("ALTER TABLE", Some("SALT KEY"), "salt a key"),
@@ -31,30 +31,30 @@ impl SqlSession {
             Splitting::SplitHot(_) => ("SPLIT HOT FRAGMENTS", None, "split a fragment"),
             Splitting::ResetStatistics => ("RESET FRAGMENT STATISTICS", None, "reset fragment statistics"),
         };
-        privileges::administrator(&catalog, &self.identity().current_user, what)?;
-        self.outside_of_blocks(command.unwrap_or(tag))?;
+        privileges::check_administrator(&catalog, &self.identity().current_user, privilege_action)?;
+        self.check_not_in_block(command.unwrap_or(tag))?;
         let splitter = self.engine.cluster.splitter();
         let (root, reshape) = match statement {
             Splitting::Split { fragment, table, at } => {
-                let (root, fragment) = of_root(&catalog, table.as_deref(), fragment)?;
+                let (root, fragment) = root_fragment(&catalog, table.as_deref(), fragment)?;
                 let at = at.as_ref().map(|at| self.key_values(&catalog, root, at)).transpose()?;
-                (root, Reshape::Split { fragment, at })
+                (root, RepartitionOp::Split { fragment, at })
             }
             Splitting::Merge { first, second, table } => {
-                let (root, lower) = of_root(&catalog, table.as_deref(), first)?;
-                let (other, upper) = of_root(&catalog, table.as_deref(), second)?;
+                let (root, lower) = root_fragment(&catalog, table.as_deref(), first)?;
+                let (other, upper) = root_fragment(&catalog, table.as_deref(), second)?;
                 if root.id != other.id {
                     let message = format!("fragments \"{first}\" and \"{second}\" belong to different tables");
                     return Err(Error::new(ErrorKind::InvalidParameterValue, message));
                 }
-                (root, Reshape::Merge(lower, upper))
+                (root, RepartitionOp::Merge(lower, upper))
             }
             Splitting::Salt { table, key, buckets } => {
                 let root = root_by_key(&catalog, table)?;
                 let key = self.key_values(&catalog, root, key)?;
                 match *buckets {
-                    Some(buckets) => (root, Reshape::Salt { key, buckets }),
-                    None => (root, Reshape::Unsalt(key)),
+                    Some(buckets) => (root, RepartitionOp::Salt { key, buckets }),
+                    None => (root, RepartitionOp::Unsalt(key)),
                 }
             }
             Splitting::SplitHot(table) => {
@@ -86,7 +86,7 @@ impl SqlSession {
 }
 
 /// Returns the root table of a fragment's colocation group, and the name of the corresponding root fragment.
-fn of_root<'a>(catalog: &'a Catalog, table: Option<&str>, fragment: &str) -> Result<(&'a Arc<Table>, String)> {
+fn root_fragment<'a>(catalog: &'a Catalog, table: Option<&str>, fragment: &str) -> Result<(&'a Arc<Table>, String)> {
     let (table, at) = catalog.fragment_named(table, fragment)?;
     let root = catalog.root_of(table);
     Ok((root, root.fragments[at].name.clone()))

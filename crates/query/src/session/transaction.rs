@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 /// The session's open transaction, if any.
 #[derive(Default)]
-pub(crate) struct Current(Option<Open>);
+pub(crate) struct CurrentTransaction(Option<OpenTransaction>);
 
-struct Open {
+struct OpenTransaction {
     txn: Arc<dyn Transaction>,
     /// The start time in microseconds since the Unix epoch.
-    began: i64,
+    started_at: i64,
     explicit: bool,
     failed: bool,
     /// True once a statement has used the snapshot, after which the isolation level cannot change.
@@ -29,7 +29,7 @@ struct Savepoint {
     settings: Arc<Settings>,
 }
 
-impl Current {
+impl CurrentTransaction {
     /// Returns the open transaction, or starts an implicit one with `begin`.
     ///
     /// # Errors
@@ -38,9 +38,9 @@ impl Current {
         &mut self,
         begin: impl FnOnce() -> Arc<dyn Transaction>,
     ) -> Result<&Arc<dyn Transaction>> {
-        let open = self.0.get_or_insert_with(|| Open {
+        let open = self.0.get_or_insert_with(|| OpenTransaction {
             txn: begin(),
-            began: clock::now(),
+            started_at: clock::now(),
             explicit: false,
             failed: false,
             used: false,
@@ -60,8 +60,8 @@ impl Current {
 
     /// Returns the open transaction's start time in microseconds since the Unix epoch, or the current time if none is
     /// open.
-    pub(crate) fn began(&self) -> i64 {
-        self.0.as_ref().map_or_else(clock::now, |o| o.began)
+    pub(crate) fn start_time(&self) -> i64 {
+        self.0.as_ref().map_or_else(clock::now, |o| o.started_at)
     }
 
     /// Returns true if a transaction block is open.
@@ -90,9 +90,9 @@ impl Current {
         match &mut self.0 {
             Some(open) => !std::mem::replace(&mut open.explicit, true),
             None => {
-                self.0 = Some(Open {
+                self.0 = Some(OpenTransaction {
                     txn: begin(),
-                    began: clock::now(),
+                    started_at: clock::now(),
                     explicit: true,
                     failed: false,
                     used: false,
@@ -145,7 +145,7 @@ impl Current {
     /// # Errors
     /// `NoActiveTransaction`, `InFailedTransaction`.
     pub(crate) fn savepoint(&mut self, name: String, settings: Arc<Settings>) -> Result<()> {
-        let open = self.block("SAVEPOINT")?;
+        let open = self.require_block("SAVEPOINT")?;
         if open.failed {
             return Err(failed());
         }
@@ -160,7 +160,7 @@ impl Current {
     /// # Errors
     /// `NoActiveTransaction`, `InvalidSavepoint`.
     pub(crate) fn rollback_to(&mut self, name: &str) -> Result<(usize, Arc<Settings>)> {
-        let open = self.block("ROLLBACK TO SAVEPOINT")?;
+        let open = self.require_block("ROLLBACK TO SAVEPOINT")?;
         let at = find(&open.savepoints, name)?;
         open.txn.rollback_to(open.savepoints[at].mark);
         open.savepoints.truncate(at + 1);
@@ -173,7 +173,7 @@ impl Current {
     /// # Errors
     /// `NoActiveTransaction`, `InFailedTransaction`, `InvalidSavepoint`.
     pub(crate) fn release(&mut self, name: &str) -> Result<()> {
-        let open = self.block("RELEASE SAVEPOINT")?;
+        let open = self.require_block("RELEASE SAVEPOINT")?;
         if open.failed {
             return Err(failed());
         }
@@ -182,17 +182,17 @@ impl Current {
         Ok(())
     }
 
-    fn block(&mut self, what: &str) -> Result<&mut Open> {
+    fn require_block(&mut self, command: &str) -> Result<&mut OpenTransaction> {
         self.0.as_mut().filter(|o| o.explicit).ok_or_else(|| {
-            Error::new(ErrorKind::NoActiveTransaction, format!("{what} can only be used in transaction blocks"))
+            Error::new(ErrorKind::NoActiveTransaction, format!("{command} can only be used in transaction blocks"))
         })
     }
 
     /// Returns the status that ReadyForQuery reports.
     pub(crate) fn status(&self) -> TransactionStatus {
         match &self.0 {
-            Some(Open { explicit: true, failed: true, .. }) => TransactionStatus::Failed,
-            Some(Open { explicit: true, .. }) => TransactionStatus::InTransaction,
+            Some(OpenTransaction { explicit: true, failed: true, .. }) => TransactionStatus::Failed,
+            Some(OpenTransaction { explicit: true, .. }) => TransactionStatus::InTransaction,
             _ => TransactionStatus::Idle,
         }
     }

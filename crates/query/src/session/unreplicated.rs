@@ -3,7 +3,7 @@
 //! Invariant: the console's list of unreplicated tables (`front/console/findings.js`) uses the same rule.
 
 use super::SqlSession;
-use atoll_model::{BLOBS, Catalog, CatalogCommand, Fragment, SiteEngine};
+use atoll_model::{BLOBS_TABLE, Catalog, CatalogCommand, Fragment, SiteEngine};
 use atoll_ports::session::Notice;
 
 impl SqlSession {
@@ -14,7 +14,7 @@ impl SqlSession {
             CatalogCommand::CreateFragment { table, fragment } => (table, Some(&fragment.name)),
             _ => return,
         };
-        let Some(table) = catalog.table(name).filter(|_| name != BLOBS) else { return };
+        let Some(table) = catalog.table(name).filter(|_| name != BLOBS_TABLE) else { return };
         let mut created = table.fragments.iter().filter(|fragment| only.is_none_or(|only| fragment.name == *only));
         if !created.any(|fragment| is_unreplicated(catalog, fragment)) || self.engine.cluster.nodes().is_empty() {
             return;

@@ -2,9 +2,9 @@
 
 use super::bound::Bound;
 use super::context::{self, StatementContext};
-use super::materialized::fill;
+use super::materialized::populate_table;
 use super::{SqlSession, locking, text_rows};
-use crate::ddl::{self, Step};
+use crate::ddl::{self, DdlStep};
 use crate::dml;
 use crate::pg::parse::{Statement, TableKind};
 use crate::privileges::{self, Identity};
@@ -18,15 +18,15 @@ use datafusion::sql::sqlparser::ast::{CreateView, Query, SetExpr, Statement as A
 use std::sync::Arc;
 
 impl SqlSession {
-    pub(super) async fn define(
+    pub(super) async fn run_ddl(
         &mut self,
         txn: &Arc<dyn Transaction>,
         bound: &Arc<Bound>,
         values: Vec<Value>,
     ) -> Result<Execution> {
         let cx = self.context(txn, bound, values)?;
-        let footing = self.footing(txn.catalog());
-        privileges::may_run(&bound.statement, footing.in_force(), &self.identity().current_user)?;
+        let auth = self.authorization_context(txn.catalog());
+        privileges::check_before_binding(&bound.statement, auth.current(), &self.identity().current_user)?;
         if let Statement::Sql(ast) = bound.statement.as_ref()
             && let Ast::CreateView(create) = ast.as_ref()
         {
@@ -38,9 +38,9 @@ impl SqlSession {
         if let Statement::Refresh { name, with_data } = bound.statement.as_ref() {
             return self.refresh(&cx, bound, name, *with_data).await;
         }
-        let finds_events =
+        let is_consumer_ddl =
             matches!(bound.statement.as_ref(), Statement::CreateConsumer(_) | Statement::AlterConsumer { .. });
-        if finds_events && txn.options().isolation != Isolation::ReadCommitted {
+        if is_consumer_ddl && txn.options().isolation != Isolation::ReadCommitted {
             // Events committed after the transaction's snapshot would be missed.
             return Err(Error::new(
                 ErrorKind::ActiveTransaction,
@@ -56,7 +56,7 @@ impl SqlSession {
             return self.create_table_as(&cx, create, query).await;
         }
         // Binding evaluates defaults such as `now()` to validate them, so they need access to the session.
-        let state = cx.engine.running(&cx.state, cx.access.clone());
+        let state = cx.engine.with_session_access(&cx.state, cx.access.clone());
         if let Statement::ImportSchema { schema, tables, site } = bound.statement.as_ref() {
             let catalog = txn.catalog();
             let site = catalog
@@ -66,7 +66,7 @@ impl SqlSession {
             let binder = ddl::Binder { catalog: &catalog, state: &state };
             let definition = binder.import_schema(site, schema, tables, &found)?;
             let tag = definition.tag;
-            self.carry_out(txn, bound, definition).await?;
+            self.execute_ddl_steps(txn, bound, definition).await?;
             return Ok(Execution::Done { tag, rows: None });
         }
         let definition = match privileges::bind(&bound.statement, &txn.catalog(), self.identity())? {
@@ -75,47 +75,54 @@ impl SqlSession {
                 .ok_or_else(|| Error::unsupported(format!("{} is not supported", first_words(&bound.statement))))?,
         };
         let tag = definition.tag;
-        self.carry_out(txn, bound, definition).await?;
+        self.execute_ddl_steps(txn, bound, definition).await?;
         Ok(Execution::Done { tag, rows: None })
     }
 
     /// Executes the steps of a DDL statement. Each step sees the catalog that the previous ones produced.
-    async fn carry_out(&mut self, txn: &Arc<dyn Transaction>, bound: &Bound, definition: ddl::Bound) -> Result<()> {
-        let who = self.identity().clone();
+    async fn execute_ddl_steps(
+        &mut self,
+        txn: &Arc<dyn Transaction>,
+        bound: &Bound,
+        definition: ddl::BoundDdl,
+    ) -> Result<()> {
+        let identity = self.identity().clone();
         let checked = txn.catalog();
-        privileges::steps(&definition.steps, &checked, &who)?;
+        privileges::check_steps(&definition.steps, &checked, &identity)?;
         // Some DDL statements have no catalog command, but must still be checked against the latest catalog.
-        self.check_again(&definition.steps, &checked, &who)?;
-        let commands: Vec<Step> = definition.steps.iter().filter(|s| matches!(s, Step::Apply(_))).cloned().collect();
+        self.recheck_privileges(&definition.steps, &checked, &identity)?;
+        let commands: Vec<DdlStep> =
+            definition.steps.iter().filter(|s| matches!(s, DdlStep::Apply(_))).cloned().collect();
         let mut first = true;
         self.notices.extend(definition.notices);
         for step in definition.steps {
             match step {
-                Step::Apply(command) => {
-                    apply(txn, command.clone(), &who.current_user).await?;
+                DdlStep::Apply(command) => {
+                    apply_as_owner(txn, command.clone(), &identity.current_user).await?;
                     if std::mem::take(&mut first) {
-                        self.check_again(&commands, &checked, &who)?;
+                        self.recheck_privileges(&commands, &checked, &identity)?;
                     }
-                    self.engine.outside.prepare(&txn.catalog(), &command).await?;
+                    self.engine.external.prepare(&txn.catalog(), &command).await?;
                     // ALTER TABLE creates tables too, when it rewrites one.
                     if definition.tag == "CREATE TABLE" {
                         self.notice_unreplicated(&txn.catalog(), &command);
                     }
                 }
-                Step::Check { of, sql, error } => {
+                DdlStep::Check { locked_tables, sql, error } => {
                     let catalog = txn.catalog();
-                    let of: Vec<_> = of.iter().filter_map(|name| catalog.table(name).cloned()).collect();
-                    txn.lock_definitions(&of).await?;
+                    let locked_tables: Vec<_> =
+                        locked_tables.iter().filter_map(|name| catalog.table(name).cloned()).collect();
+                    txn.lock_definitions(&locked_tables).await?;
                     let cx = self.context(txn, bound, vec![])?;
                     if !cx.query_rows(&sql).await?.1.is_empty() {
                         return Err(error);
                     }
                 }
-                Step::Run(sql) => {
+                DdlStep::Run(sql) => {
                     let cx = self.context(txn, bound, vec![])?;
                     dml::run(&cx, &crate::session::sql::parse_one(&sql)?).await?;
                 }
-                Step::Restart { sequence, value } => {
+                DdlStep::Restart { sequence, value } => {
                     let catalog = txn.catalog();
                     let id = catalog.sequence(&sequence).map(|s| s.id).ok_or_else(|| {
                         Error::new(ErrorKind::UndefinedTable, format!("relation \"{sequence}\" does not exist"))
@@ -136,9 +143,9 @@ impl SqlSession {
 
     /// Rechecks privileges if the catalog has changed since `checked`. The first command acquires the catalog lock, and
     /// may have waited for other DDL that changed them.
-    fn check_again(&self, steps: &[Step], checked: &Arc<Catalog>, who: &Identity) -> Result<()> {
+    fn recheck_privileges(&self, steps: &[DdlStep], checked: &Arc<Catalog>, identity: &Identity) -> Result<()> {
         let now = self.engine.cluster.catalog();
-        if now.version <= checked.version { Ok(()) } else { privileges::steps(steps, &now, who) }
+        if now.version <= checked.version { Ok(()) } else { privileges::check_steps(steps, &now, identity) }
     }
 
     async fn create_table_as(
@@ -159,18 +166,18 @@ impl SqlSession {
         let plan = cx.engine.optimize(&cx.state, &plan)?;
         let mut columns = ddl::columns_from_schema(plan.schema().as_arrow(), &create.column_names)?;
         if create.kind == TableKind::Materialized {
-            super::materialized::keep_digits(&mut columns, plan.schema().as_arrow());
+            super::materialized::widen_numeric_scales(&mut columns, plan.schema().as_arrow());
         }
         let catalog = cx.txn.catalog();
         let binder = ddl::Binder { catalog: &catalog, state: &cx.state };
         let definition = binder.create_table(create, Some(columns))?;
         let tag = if create.kind == TableKind::Plain { "CREATE TABLE AS" } else { definition.tag };
-        privileges::steps(&definition.steps, &catalog, self.identity())?;
-        let who = self.identity().clone();
+        privileges::check_steps(&definition.steps, &catalog, self.identity())?;
+        let identity = self.identity().clone();
         for step in &definition.steps {
-            if let Step::Apply(command) = step {
-                apply(&cx.txn, command.clone(), &who.current_user).await?;
-                self.check_again(&definition.steps, &catalog, &who)?;
+            if let DdlStep::Apply(command) = step {
+                apply_as_owner(&cx.txn, command.clone(), &identity.current_user).await?;
+                self.recheck_privileges(&definition.steps, &catalog, &identity)?;
                 self.notice_unreplicated(&cx.txn.catalog(), command);
             }
         }
@@ -178,7 +185,7 @@ impl SqlSession {
             return Ok(Execution::Done { tag, rows: None });
         }
         let found = cx.query_rows(&query.to_string()).await?;
-        let rows = fill(cx, &create.name, found).await?;
+        let rows = populate_table(cx, &create.name, found).await?;
         Ok(Execution::Done { tag: "SELECT", rows: Some(rows) })
     }
 
@@ -223,7 +230,7 @@ impl SqlSession {
             .hint("Use EXPLAIN on a SELECT that finds the same rows."));
         }
         let (with, statement) = match statement {
-            Ast::Query(query) => match dml::changing(&query) {
+            Ast::Query(query) => match dml::dml_body(&query) {
                 Some(statement)
                     if !query.with.iter().flat_map(|w| &w.cte_tables).any(|c| dml::changes_rows(&c.query)) =>
                 {
@@ -252,7 +259,7 @@ impl SqlSession {
                         }
                         _ => {
                             let mut query = source.as_ref().clone();
-                            query.with = dml::with::joined(with.as_ref(), query.with.as_ref())?;
+                            query.with = dml::with::merge_with_clauses(with.as_ref(), query.with.as_ref())?;
                             (head, query.to_string())
                         }
                     },
@@ -261,7 +268,7 @@ impl SqlSession {
             }
             other => {
                 let what = if matches!(other, Ast::Update(_)) { "Update" } else { "Delete" };
-                let (sql, table) = dml::search_of(&catalog, other, with.as_ref())?.ok_or_else(|| {
+                let (sql, table) = dml::target_query_sql(&catalog, other, with.as_ref())?.ok_or_else(|| {
                     Error::unsupported(format!(
                         "EXPLAIN {} is not supported",
                         first_words(&Statement::Sql(Box::new(other.clone())))
@@ -281,8 +288,8 @@ impl SqlSession {
 }
 
 /// Applies an authorized catalog command, and makes `owner` the owner of the objects that it creates.
-pub(super) async fn apply(txn: &Arc<dyn Transaction>, command: CatalogCommand, owner: &str) -> Result<()> {
-    let made = match &command {
+pub(super) async fn apply_as_owner(txn: &Arc<dyn Transaction>, command: CatalogCommand, owner: &str) -> Result<()> {
+    let created = match &command {
         CatalogCommand::CreateTable(new) => vec![new.name.clone()],
         CatalogCommand::CreateTopic { table, .. } | CatalogCommand::CreateMaterialized { table, .. } => {
             vec![table.name.clone()]
@@ -300,7 +307,7 @@ pub(super) async fn apply(txn: &Arc<dyn Transaction>, command: CatalogCommand, o
     };
     txn.apply(command).await?;
     if owner != BOOTSTRAP_ROLE {
-        for relation in made {
+        for relation in created {
             txn.apply(CatalogCommand::SetOwner { relation, owner: owner.into() }).await?;
         }
     }
@@ -310,7 +317,7 @@ pub(super) async fn apply(txn: &Arc<dyn Transaction>, command: CatalogCommand, o
 /// Validates a view's query, and its compatibility with the view that it replaces.
 async fn check_view(cx: &StatementContext, create: &CreateView) -> Result<()> {
     let ast = Ast::Query(create.query.clone());
-    if locking::locks(&ast) {
+    if locking::has_locking_clause(&ast) {
         return Err(Error::unsupported("FOR UPDATE in a view is not supported"));
     }
     let plan = context::plan(&cx.state, ast).await?;
@@ -339,16 +346,16 @@ async fn check_view(cx: &StatementContext, create: &CreateView) -> Result<()> {
     }
     let old = crate::session::sql::parse_one(&format!("SELECT * FROM {}", dml::quote(&name)))?;
     let old = super::bound::columns_of(context::plan(&cx.state, old).await?.schema().as_arrow())?;
-    let refuse = |message: String| Err(Error::new(ErrorKind::InvalidTableDefinition, message));
+    let reject = |message: String| Err(Error::new(ErrorKind::InvalidTableDefinition, message));
     if old.len() > columns.len() {
-        return refuse("cannot drop columns from view".into());
+        return reject("cannot drop columns from view".into());
     }
     for (old, new) in old.iter().zip(&columns) {
         if old.name != new.name {
-            return refuse(format!("cannot change name of view column \"{}\" to \"{}\"", old.name, new.name));
+            return reject(format!("cannot change name of view column \"{}\" to \"{}\"", old.name, new.name));
         }
         if old.ty != new.ty {
-            return refuse(format!(
+            return reject(format!(
                 "cannot change data type of view column \"{}\" from {} to {}",
                 old.name, old.ty, new.ty
             ));

@@ -7,13 +7,13 @@ use super::SqlSession;
 use crate::jobs::blobs;
 use crate::privileges;
 use crate::rows::{self, number};
-use atoll_model::{BLOBS, Catalog, Error, ErrorKind, Result, Row, SqlType, Value};
+use atoll_model::{BLOBS_TABLE, Catalog, Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::session::{Execution, ResultColumn};
-use atoll_ports::verify::{Finding, Summary, Verified};
+use atoll_ports::verify::{Finding, Summary, VerifyEvent};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 /// Maximum number of rows per batch. A table's rows are sent together.
-const BATCH: usize = 1024;
+const MAX_BATCH_ROWS: usize = 1024;
 
 /// The `kind` of a table's summary row.
 const SUMMARY: &str = "summary";
@@ -41,7 +41,7 @@ impl SqlSession {
                 .detail("VERIFY checks committed data in separate transactions."));
         }
         // VERIFY reveals row keys and blocks DDL, so it is restricted to administrators.
-        privileges::administrator(catalog, &self.identity().current_user, "verify tables")?;
+        privileges::check_administrator(catalog, &self.identity().current_user, "verify tables")?;
         for name in tables.unwrap_or_default() {
             if catalog.table(name).is_none() {
                 let known = catalog.names.contains_key(name);
@@ -57,22 +57,22 @@ impl SqlSession {
         let types: Vec<SqlType> = columns.iter().map(|column| column.ty.clone()).collect();
         let schema = rows::schema_of(columns.iter().map(|column| (column.name.as_str(), &column.ty)));
         let found = self.engine.cluster.maintenance().verify(tables.map(<[String]>::to_vec));
-        let has_blobs = tables.is_none_or(|tables| tables.iter().any(|table| table == BLOBS));
-        let lost = has_blobs.then(|| blobs::missing(self.engine.clone()).map_ok(Verified::Finding));
-        let found = found.chain(stream::iter(lost).flatten()).ready_chunks(BATCH);
-        let of = schema.clone();
+        let has_blobs = tables.is_none_or(|tables| tables.iter().any(|table| table == BLOBS_TABLE));
+        let lost = has_blobs.then(|| blobs::find_missing(self.engine.clone()).map_ok(VerifyEvent::Finding));
+        let found = found.chain(stream::iter(lost).flatten()).ready_chunks(MAX_BATCH_ROWS);
+        let batch_schema = schema.clone();
         let stream = found.map(move |found| {
             let rows: Vec<Row> = found.into_iter().map(|found| found.map(row)).collect::<Result<_>>()?;
-            rows::to_batch(&of, &types, &rows)
+            rows::to_batch(&batch_schema, &types, &rows)
         });
-        Ok(Execution::Batches { columns, schema, stream: self.guard(stream.boxed()), tag: "VERIFY" })
+        Ok(Execution::Batches { columns, schema, stream: self.make_cancellable(stream.boxed()), tag: "VERIFY" })
     }
 }
 
-fn row(verified: Verified) -> Row {
+fn row(verified: VerifyEvent) -> Row {
     let text = |text: Option<String>| text.map_or(Value::Null, Value::Text);
     match verified {
-        Verified::Finding(Finding { table, fragment, site, kind, object, rows, detail }) => vec![
+        VerifyEvent::Finding(Finding { table, fragment, site, kind, object, rows, detail }) => vec![
             text(table),
             text(fragment),
             Value::Text(site),
@@ -81,24 +81,24 @@ fn row(verified: Verified) -> Row {
             rows.map_or(Value::Null, number),
             Value::Text(detail),
         ],
-        Verified::Table(summary) => vec![
+        VerifyEvent::Table(summary) => vec![
             Value::Text(summary.table.clone()),
             Value::Null,
             Value::Null,
             Value::Text(SUMMARY.into()),
             Value::Null,
             number(summary.compared),
-            Value::Text(described(&summary)),
+            Value::Text(describe_summary(&summary)),
         ],
     }
 }
 
-fn described(summary: &Summary) -> String {
+fn describe_summary(summary: &Summary) -> String {
     let counted = |n: u64, one: &str, many: &str| format!("{n} {}", if n == 1 { one } else { many });
     format!(
         "{}, {} looked at, {} compared, {}",
         counted(summary.fragments, "fragment", "fragments"),
-        counted(summary.copies, "copy", "copies"),
+        counted(summary.replicas, "copy", "copies"),
         counted(summary.compared, "row", "rows"),
         counted(summary.findings, "finding", "findings")
     )
@@ -120,10 +120,10 @@ mod tests {
             rows: Some(1),
             detail: "in the copy at site \"b\"".into(),
         };
-        let summary = Summary { table: "t".into(), fragments: 1, copies: 2, compared: 7, findings: 1 };
+        let summary = Summary { table: "t".into(), fragments: 1, replicas: 2, compared: 7, findings: 1 };
         let types: Vec<SqlType> = columns().into_iter().map(|column| column.ty).collect();
         let schema = rows::schema_of(columns().iter().map(|column| (column.name.as_str(), &column.ty)));
-        let both = [row(Verified::Finding(finding)), row(Verified::Table(summary))];
+        let both = [row(VerifyEvent::Finding(finding)), row(VerifyEvent::Table(summary))];
         assert_eq!(both[1][6], Value::Text("1 fragment, 2 copies looked at, 7 rows compared, 1 finding".into()));
         assert_eq!(rows::to_batch(&schema, &types, &both).map(|batch| batch.num_rows()).ok(), Some(2));
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the query gives the columns that it would give where hidden ones cannot be seen, or is refused.
 
-use super::locking::{alias_of, collect};
+use super::locking::{alias_of, collect_from_items};
 use crate::syntax::fold;
 use atoll_model::{Catalog, Error, Result, Table};
 use datafusion::sql::sqlparser::ast::{
@@ -21,7 +21,7 @@ pub(super) fn expand_wildcards(catalog: &Catalog, select: &mut Select) -> Result
         if !from.joins.iter().all(on_condition) {
             return refuse();
         }
-        collect(from, &mut factors);
+        collect_from_items(from, &mut factors);
     }
     let mut tables = vec![];
     for factor in &factors {

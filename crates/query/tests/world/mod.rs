@@ -24,13 +24,13 @@ impl Environment for Factory {
 }
 
 /// An SQL engine on a node with embedded sites. Other sites are opened when they are created.
-pub struct World {
+pub struct TestServer {
     _dir: tempfile::TempDir,
     pub engine: SqlEngine,
 }
 
-impl World {
-    pub async fn new() -> TestResult<World> {
+impl TestServer {
+    pub async fn new() -> TestResult<TestServer> {
         let dir = tempfile::tempdir()?;
         let store = Arc::new(Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?);
         let embedded = EmbeddedEngine::new(store, ParticipantId(0), 16 << 20)?;
@@ -39,11 +39,11 @@ impl World {
             statistics: true,
             lock_timeout: Duration::from_secs(10),
             synchronous_commit: true,
-            plans: 100,
-            answers: 1 << 20,
+            plan_cache_size: 100,
+            result_cache_bytes: 1 << 20,
         };
         let workspace = Workspace::new(WorkspaceOptions { parallelism: 2, ..WorkspaceOptions::default() })?;
-        Ok(World { _dir: dir, engine: SqlEngine::new(node, workspace, options) })
+        Ok(TestServer { _dir: dir, engine: SqlEngine::new(node, workspace, options) })
     }
 
     pub async fn session(&self, user: &str) -> Result<Client> {
@@ -60,14 +60,14 @@ impl Client {
     pub async fn run(&mut self, sql: &str) -> Result<Vec<String>> {
         let mut lines = vec![];
         for statement in self.0.parse(sql)? {
-            let outcome = self.one(statement).await;
+            let outcome = self.run_statement(statement).await;
             self.0.sync(outcome.is_err()).await?;
             lines = outcome?;
         }
         Ok(lines)
     }
 
-    async fn one(&mut self, statement: atoll_ports::session::Parsed) -> Result<Vec<String>> {
+    async fn run_statement(&mut self, statement: atoll_ports::session::Parsed) -> Result<Vec<String>> {
         let prepared = self.0.prepare(statement, &[]).await?;
         let show = |row: Vec<(Value, &atoll_model::SqlType)>| {
             let cell = |(v, ty): &(Value, &_)| if v.is_null() { "-".into() } else { text::to_text(ty, v) };
@@ -94,7 +94,7 @@ impl Client {
         }
     }
 
-    pub async fn refused(&mut self, sql: &str) -> &'static str {
+    pub async fn error_sqlstate(&mut self, sql: &str) -> &'static str {
         match self.run(sql).await {
             Ok(rows) => panic!("{sql}: {rows:?}"),
             Err(error) => error.kind().sqlstate(),

@@ -14,16 +14,16 @@ use atoll_ports::site::BranchOptions;
 use atoll_ports::splits::Splitter;
 
 /// The `Node` of the current or most recent term.
-pub struct Current(ArcSwap<Node>);
+pub struct CurrentNode(ArcSwap<Node>);
 
-impl Current {
+impl CurrentNode {
     /// Creates the handle with the node of the first term.
-    pub fn new(node: Arc<Node>) -> Arc<Current> {
-        Arc::new(Current(ArcSwap::new(node)))
+    pub fn new(node: Arc<Node>) -> Arc<CurrentNode> {
+        Arc::new(CurrentNode(ArcSwap::new(node)))
     }
 
     /// Replaces the node when a new term begins.
-    pub fn is(&self, node: Arc<Node>) {
+    pub fn replace(&self, node: Arc<Node>) {
         self.0.store(node);
     }
 
@@ -33,7 +33,7 @@ impl Current {
     }
 }
 
-impl Cluster for Current {
+impl Cluster for CurrentNode {
     fn catalog(&self) -> Arc<Catalog> {
         self.0.load().catalog()
     }
@@ -42,8 +42,8 @@ impl Cluster for Current {
         self.0.load().begin(options)
     }
 
-    fn leads(&self) -> bool {
-        self.0.load().leads()
+    fn is_cluster_coordinator(&self) -> bool {
+        self.0.load().is_cluster_coordinator()
     }
 
     fn term(&self) -> u64 {
@@ -58,8 +58,8 @@ impl Cluster for Current {
         self.0.load().data_directory()
     }
 
-    fn is_everywhere(&self, fragment: FragmentId, clock: &Clock) -> bool {
-        self.0.load().is_everywhere(fragment, clock)
+    fn is_fully_replicated(&self, fragment: FragmentId, clock: &Clock) -> bool {
+        self.0.load().is_fully_replicated(fragment, clock)
     }
 
     fn sites(&self) -> Arc<dyn SiteInfo> {

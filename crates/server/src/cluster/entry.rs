@@ -28,11 +28,11 @@ pub(super) struct Entry<'a> {
     pub(super) me: NodeId,
     pub(super) address: &'a str,
     /// An embedded site, for the values that the node keeps outside of Raft.
-    pub(super) own: Arc<dyn Site>,
+    pub(super) local_site: Arc<dyn Site>,
     pub(super) marks: &'a Marks,
     pub(super) bootstrap: &'a Bootstrap,
     /// Publishes the reason why the node does not serve clients yet.
-    pub(super) place: &'a watch::Sender<Availability>,
+    pub(super) availability: &'a watch::Sender<Availability>,
     /// Makes the transport reject other clusters.
     pub(super) set_cluster: &'a (dyn Fn(ClusterId) + Send + Sync),
 }
@@ -45,14 +45,16 @@ impl Entry<'_> {
             return Ok(());
         }
         let would_found = !has_peers && self.config.join.is_empty() && !self.config.spare;
-        let former = match self.marks.rejoins() {
+        let former = match self.marks.rejoining_cluster() {
             None if would_found => tokio::time::timeout(LISTEN_TIME, self.marks.wait_for_caller()).await.ok(),
             interrupted => interrupted,
         };
         let Some(former) = former else { return Ok(()) };
         // The founder's own database from before the cluster is a restored copy. Any other would be hidden by joining.
-        if self.marks.rejoins().is_none() && membership::founding(&*self.own, self.me).await?.cluster != former.id {
-            membership::check_fresh(&*self.own).await?;
+        if self.marks.rejoining_cluster().is_none()
+            && membership::bootstrap_state(&*self.local_site, self.me).await?.cluster != former.id
+        {
+            membership::check_fresh(&*self.local_site).await?;
         }
         tracing::warn!(cluster = %former.id, "this node is a member of a cluster but has lost its data; rejoining");
         (self.set_cluster)(former.id);
@@ -66,11 +68,11 @@ impl Entry<'_> {
         let listed = self.config.join.iter().filter(|address| *address != self.address).cloned();
         let mut seeds: Vec<String> = known.chain(listed).collect();
         let for_admission = || waiting::for_admission(self.me, self.marks);
-        if let Some(former) = self.marks.rejoins() {
+        if let Some(former) = self.marks.rejoining_cluster() {
             seeds.extend(self.addresses_of(former));
             return self.explain(for_admission, self.join(consensus, &seeds)).await;
         }
-        let has_entered = membership::has_entered(&*self.own).await?;
+        let has_entered = membership::has_entered(&*self.local_site).await?;
         if let Some(cluster) = consensus.cluster() {
             if members.iter().any(|member| member.node == self.me && member.address != self.address) {
                 tracing::info!(address = self.address, "announcing this node's new address to the cluster");
@@ -85,7 +87,7 @@ impl Entry<'_> {
         if was_founding || (seeds.is_empty() && self.config.join.is_empty() && !self.config.spare) {
             return self.found(consensus).await;
         }
-        membership::check_fresh(&*self.own).await?;
+        membership::check_fresh(&*self.local_site).await?;
         if seeds.is_empty() && self.config.spare {
             seeds = self.wait_for_invitation(consensus).await;
         }
@@ -96,7 +98,7 @@ impl Entry<'_> {
             cluster = self.explain(for_cluster, consensus.cluster_of(&seeds)) => cluster?,
             () = self.bootstrap.wait_for_init(), if awaits_init => return self.found(consensus).await,
         };
-        membership::mark(&*self.own, false).await?;
+        membership::mark_as_member(&*self.local_site, false).await?;
         tracing::info!(through = ?seeds, "joining a cluster");
         // Another cluster, to which a node at this address has belonged, may still send it requests.
         cluster.inspect(|cluster| (self.set_cluster)(*cluster));
@@ -106,10 +108,10 @@ impl Entry<'_> {
 
     /// Founds a cluster, or completes a founding that a crash has interrupted.
     async fn found(&self, consensus: &Consensus) -> Result<ClusterId> {
-        let founding = membership::founding(&*self.own, self.me).await?;
-        membership::mark(&*self.own, true).await?;
+        let founding = membership::bootstrap_state(&*self.local_site, self.me).await?;
+        membership::mark_as_member(&*self.local_site, true).await?;
         self.marks.begin_founding(founding.cluster).await?;
-        let founded = consensus.found(founding.cluster, founding.values).await;
+        let founded = consensus.create_cluster(founding.cluster, founding.values).await;
         // The log may hold the command of an interrupted attempt, which has another id and takes effect first.
         let cluster = match consensus.cluster() {
             Some(cluster) => cluster,
@@ -121,13 +123,13 @@ impl Entry<'_> {
 
     async fn join(&self, consensus: &Consensus, seeds: &[String]) -> Result<ClusterId> {
         let cluster = consensus.join(seeds).await?;
-        membership::mark(&*self.own, true).await?;
+        membership::mark_as_member(&*self.local_site, true).await?;
         Ok(cluster)
     }
 
     /// Awaits `work`, and gives clients the `reason` if that takes unusually long.
     async fn explain<T>(&self, reason: impl Fn() -> Error, work: impl Future<Output = T>) -> T {
-        waiting::explain_while(self.place, Instant::now() + EXPLAIN_DELAY, reason, work).await
+        waiting::explain_while(self.availability, Instant::now() + EXPLAIN_DELAY, reason, work).await
     }
 
     /// Waits for `ADD NODE`, or for a cluster that added this node before its disk was replaced.
@@ -139,7 +141,7 @@ impl Entry<'_> {
                 former = self.marks.wait_for_caller() => self.addresses_of(former).collect::<Vec<String>>(),
             }
         };
-        waiting::explain_while(self.place, Instant::now(), || waiting::for_invitation(self.address), seeds).await
+        waiting::explain_while(self.availability, Instant::now(), || waiting::for_invitation(self.address), seeds).await
     }
 
     fn addresses_of(&self, former: FormerCluster) -> impl Iterator<Item = String> {

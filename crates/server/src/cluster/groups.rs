@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, Weak};
 
-use atoll_adapters::site::remote::Host;
+use atoll_adapters::site::remote::SiteHost;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_node::Node;
@@ -15,25 +15,25 @@ use atoll_query::Workspace;
 use parking_lot::RwLock;
 
 /// The host of this node's replica groups.
-pub struct Groups {
+pub struct GroupHost {
     /// The epoch of the last term that this node joined, and its `Node` in that term.
     term: RwLock<(u64, Weak<Node>)>,
     workspace: Workspace,
 }
 
-impl Groups {
-    pub fn new(workspace: Workspace) -> Arc<Groups> {
-        Arc::new(Groups { term: RwLock::default(), workspace })
+impl GroupHost {
+    pub fn new(workspace: Workspace) -> Arc<GroupHost> {
+        Arc::new(GroupHost { term: RwLock::default(), workspace })
     }
 
     /// Records that a new term has begun.
-    pub fn are_of(&self, epoch: u64, node: &Arc<Node>) {
+    pub fn set_term(&self, epoch: u64, node: &Arc<Node>) {
         *self.term.write() = (epoch, Arc::downgrade(node));
     }
 }
 
 #[dyn_async]
-impl Host for Groups {
+impl SiteHost for GroupHost {
     /// A no-op, because groups end with their driver's term and are fenced at their members.
     async fn admit(&self, _: u64) -> Result<()> {
         Ok(())
@@ -49,6 +49,6 @@ impl Host for Groups {
         let epoch = self.term.read().0;
         let size =
             |at: &Replica| self.site(at.site, epoch).map(|site| site.statistics(at.fragment)).unwrap_or_default();
-        self.workspace.answer(branch, &query, size).await
+        self.workspace.execute_site_query(branch, &query, size).await
     }
 }

@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use atoll_adapters::site::remote::Runs;
+use atoll_adapters::site::remote::Incarnations;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_node::Links;
 use atoll_peers::coordinator::Role;
-use atoll_ports::transport::{Conversation, Failure, Service};
+use atoll_ports::transport::{RpcError, RpcStream, Service};
 use atoll_protocol::Incarnation;
 use bytes::Bytes;
 
-use super::term::Terms;
+use super::term::TermManager;
 
 /// This node's connections to the other nodes in a term.
 pub struct TermLinks {
-    pub(super) here: Arc<Terms>,
+    pub(super) terms: Arc<TermManager>,
     pub(super) lead: NodeId,
     pub(super) epoch: u64,
     /// The writer ID under which this node commits to the consensus state. It changes each time the node joins a term.
@@ -26,17 +26,17 @@ pub struct TermLinks {
 impl TermLinks {
     fn address(&self, node: NodeId) -> Result<String> {
         let unknown = || Error::new(ErrorKind::SiteUnavailable, format!("node {node} is not a member of the cluster"));
-        self.here.consensus.address(node).ok_or_else(unknown)
+        self.terms.consensus.address(node).ok_or_else(unknown)
     }
 }
 
 #[dyn_async]
 impl Links for TermLinks {
     fn me(&self) -> NodeId {
-        self.here.me
+        self.terms.me
     }
 
-    fn lead(&self) -> NodeId {
+    fn coordinator_node(&self) -> NodeId {
         self.lead
     }
 
@@ -44,42 +44,42 @@ impl Links for TermLinks {
         self.epoch
     }
 
-    async fn ask(&self, node: NodeId, question: Bytes, within: Duration) -> Result<Bytes> {
-        let asked = self.here.transport.ask(&self.address(node)?, Service::Transactions, question, within).await;
-        asked.map_err(Failure::error)
+    async fn call(&self, node: NodeId, request: Bytes, timeout: Duration) -> Result<Bytes> {
+        let response = self.terms.transport.call(&self.address(node)?, Service::Transactions, request, timeout).await;
+        response.map_err(RpcError::error)
     }
 
-    async fn converse(&self, node: NodeId, opening: Bytes) -> Result<Conversation> {
-        let begun = self.here.transport.converse(&self.address(node)?, Service::Transactions, opening).await;
-        begun.map_err(Failure::error)
+    async fn open_stream(&self, node: NodeId, opening: Bytes) -> Result<RpcStream> {
+        let stream = self.terms.transport.open_stream(&self.address(node)?, Service::Transactions, opening).await;
+        stream.map_err(RpcError::error)
     }
 
-    fn tenure(&self) -> Duration {
-        match self.here.coordination.holds() {
-            Some(epoch) if epoch == self.epoch => self.here.coordination.tenure(),
+    fn remaining_tenure(&self) -> Duration {
+        match self.terms.coordination.held_epoch() {
+            Some(epoch) if epoch == self.epoch => self.terms.coordination.remaining_lease(),
             _ => Duration::ZERO,
         }
     }
 
-    fn grace(&self) -> Duration {
-        self.here.coordination.grace()
+    fn remaining_grace(&self) -> Duration {
+        self.terms.coordination.grace()
     }
 
-    async fn outlived(&self) {
-        let mut role = self.here.coordination.role();
+    async fn wait_until_superseded(&self) {
+        let mut role = self.terms.coordination.role();
         let is_later = |role: &Role| match *role {
-            Role::Coordinator { epoch } | Role::Follows { epoch, .. } => epoch > self.epoch,
+            Role::Coordinator { epoch } | Role::Follower { epoch, .. } => epoch > self.epoch,
             Role::Vacant => false,
         };
         if role.wait_for(is_later).await.is_err() {
             // The process is shutting down.
             std::future::pending::<()>().await;
         }
-        tokio::time::sleep(self.here.coordination.grace()).await;
+        tokio::time::sleep(self.terms.coordination.grace()).await;
     }
 
-    async fn caught_up(&self) -> Result<()> {
-        self.here.consensus.caught_up().await
+    async fn wait_until_caught_up(&self) -> Result<()> {
+        self.terms.consensus.wait_until_caught_up().await
     }
 
     fn writer(&self) -> u64 {
@@ -87,24 +87,24 @@ impl Links for TermLinks {
     }
 
     async fn timestamp(&self) -> Result<Timestamp> {
-        self.here.timestamps.next().await
+        self.terms.timestamps.next().await
     }
 
     async fn fence(&self, writer: u64) -> Result<()> {
-        self.here.consensus.fence(self.epoch, writer).await
+        self.terms.consensus.fence(self.epoch, writer).await
     }
 
     async fn admit_only(&self, runs: &[Incarnation], up_to: u32) -> Result<()> {
-        let runs = Runs::new(up_to, runs.iter().map(|who| who.run));
-        self.here.group_sites.learn(&runs, self.epoch).await?;
-        self.here.sites.learn(&runs, self.epoch).await
+        let runs = Incarnations::new(up_to, runs.iter().map(|who| who.run));
+        self.terms.group_sites.fence_incarnations(&runs, self.epoch).await?;
+        self.terms.sites.fence_incarnations(&runs, self.epoch).await
     }
 
     async fn add(&self, address: &str) -> Result<()> {
-        self.here.take_in(address).await
+        self.terms.add_spare_node(address).await
     }
 
     async fn remove(&self, node: NodeId) -> Result<()> {
-        self.here.consensus.remove(node).await
+        self.terms.consensus.remove(node).await
     }
 }

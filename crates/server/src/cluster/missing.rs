@@ -9,19 +9,19 @@ use atoll_model::{Error, ErrorKind, NodeId};
 use atoll_peers::marks::Marks;
 use tokio::sync::watch;
 
-use super::term::{Terms, vacant};
+use super::term::{TermManager, no_coordinator};
 
 /// Time after startup by which a node has received heartbeats from all live nodes.
-pub(super) const HEARD: Duration = Duration::from_secs(3);
+pub(super) const DISCOVERY_DELAY: Duration = Duration::from_secs(3);
 
-impl Terms {
+impl TermManager {
     /// Keeps publishing which nodes this node is waiting for. Never returns, so the caller must cancel it.
-    pub(super) async fn explain(&self, place: &watch::Sender<Availability>) {
-        tokio::time::sleep_until(self.since + HEARD).await;
+    pub(super) async fn report_missing_nodes(&self, availability: &watch::Sender<Availability>) {
+        tokio::time::sleep_until(self.since + DISCOVERY_DELAY).await;
         let mut views = self.members.changes();
         loop {
-            let why = self.waits_for().map_or_else(vacant, Unavailable::ForLong);
-            place.send_modify(|now| *now = Err(why));
+            let reason = self.missing_majority_error().map_or_else(no_coordinator, Unavailable::Indefinite);
+            availability.send_modify(|now| *now = Err(reason));
             if views.changed().await.is_err() {
                 // The process is shutting down.
                 std::future::pending().await
@@ -30,19 +30,19 @@ impl Terms {
     }
 
     /// Returns the reason why no coordinator can be elected, or `None` if a majority is reachable.
-    fn waits_for(&self) -> Option<Error> {
+    fn missing_majority_error(&self) -> Option<Error> {
         let voters = self.consensus.members().into_iter().filter(|member| member.voter).map(|member| member.node);
-        let (there, missing): (Vec<NodeId>, Vec<NodeId>) =
+        let (alive, missing): (Vec<NodeId>, Vec<NodeId>) =
             voters.partition(|node| *node == self.me || self.members.is_alive(*node));
-        let all = there.len() + missing.len();
+        let all = alive.len() + missing.len();
         let (stale, _) = self.marks.missing_voters();
         let (stale, silent) = missing.into_iter().partition(|node| stale.contains(node));
-        (there.len() <= all / 2).then(|| no_majority(stale, silent, all))
+        (alive.len() <= all / 2).then(|| no_majority(stale, silent, all))
     }
 }
 
 /// Returns the error for a node that cannot yet tell whether its store is current, or cannot rejoin with a stale one.
-pub(super) fn without_verdict(me: NodeId, marks: &Marks) -> Error {
+pub(super) fn store_unverified_error(me: NodeId, marks: &Marks) -> Error {
     let (mut stale, silent) = marks.missing_voters();
     if marks.is_stale() {
         stale.push(me);
@@ -54,15 +54,16 @@ pub(super) fn without_verdict(me: NodeId, marks: &Marks) -> Error {
 /// Explains that too few of `all` voters are left without those whose stores are `stale` and those that are `silent`.
 fn no_majority(stale: Vec<NodeId>, silent: Vec<NodeId>, all: usize) -> Error {
     if stale.is_empty() {
-        return too_few(&silent, all);
+        return missing_nodes_error(&silent, all);
     }
     let (subject, verb) = if stale.len() == 1 { ("directory", "is") } else { ("directories", "are") };
-    let message = format!("the data {subject} of {} {verb} empty or older than the cluster remembers", named(&stale));
+    let message =
+        format!("the data {subject} of {} {verb} empty or older than the cluster remembers", format_nodes(&stale));
     let hint = match silent.is_empty() {
         true => "Start these nodes with their current data directories, or restore those of all nodes from copies \
                  that were taken while the whole cluster was stopped."
             .to_owned(),
-        false => format!("Start {}. The outdated directories are then rebuilt automatically.", named(&silent)),
+        false => format!("Start {}. The outdated directories are then rebuilt automatically.", format_nodes(&silent)),
     };
     Error::new(ErrorKind::CannotConnectNow, message)
         .detail(format!("Serving SQL requires {} of {all} nodes with current data directories.", all / 2 + 1))
@@ -70,7 +71,7 @@ fn no_majority(stale: Vec<NodeId>, silent: Vec<NodeId>, all: usize) -> Error {
 }
 
 /// Formats a list of nodes for a message.
-pub(super) fn named(nodes: &[NodeId]) -> String {
+pub(super) fn format_nodes(nodes: &[NodeId]) -> String {
     let numbers: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     match numbers.split_last() {
         Some((last, [])) => format!("node {last}"),
@@ -80,8 +81,8 @@ pub(super) fn named(nodes: &[NodeId]) -> String {
 }
 
 /// Returns the error for missing nodes. The client may not have authenticated yet, so it contains no addresses.
-fn too_few(missing: &[NodeId], all: usize) -> Error {
-    let named = named(missing);
+fn missing_nodes_error(missing: &[NodeId], all: usize) -> Error {
+    let named = format_nodes(missing);
     Error::new(ErrorKind::CannotConnectNow, format!("this node is waiting for {named}, which it cannot reach"))
         .detail(format!("Serving SQL requires a majority of the cluster's nodes, {} of {all}.", all / 2 + 1))
         .hint(
@@ -95,16 +96,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_that_are_missing_are_named() {
-        let said = |missing: &[u16], all| {
+    fn error_names_the_missing_nodes() {
+        let texts = |missing: &[u16], all| {
             let missing: Vec<NodeId> = missing.iter().copied().map(NodeId).collect();
-            let error = too_few(&missing, all);
+            let error = missing_nodes_error(&missing, all);
             (error.message().to_owned(), error.detail_text().unwrap_or_default().to_owned())
         };
-        let (message, detail) = said(&[1], 2);
+        let (message, detail) = texts(&[1], 2);
         assert_eq!(message, "this node is waiting for node 1, which it cannot reach");
         assert!(detail.contains("2 of 2"), "{detail}");
-        let (message, detail) = said(&[1, 3, 4], 5);
+        let (message, detail) = texts(&[1, 3, 4], 5);
         assert_eq!(message, "this node is waiting for nodes 1, 3 and 4, which it cannot reach");
         assert!(detail.contains("3 of 5"), "{detail}");
     }

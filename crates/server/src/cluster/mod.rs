@@ -7,9 +7,10 @@
 
 mod current;
 mod entry;
+mod environment;
 mod groups;
-mod island;
 mod links;
+mod minority;
 mod missing;
 mod process;
 mod recovery;
@@ -17,7 +18,6 @@ mod services;
 #[cfg(test)]
 mod simulation;
 mod startup;
-mod surroundings;
 mod term;
 mod waiting;
 
@@ -26,10 +26,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use atoll_adapters::site::embedded::EmbeddedEngine;
-use atoll_adapters::site::remote::Host;
+use atoll_adapters::site::remote::SiteHost;
 use atoll_adapters::transport::EventLoop;
 use atoll_adapters::transport::detour::Detours;
-use atoll_adapters::transport::grpc::{self, GrpcTransport, Listening};
+use atoll_adapters::transport::grpc::{self, GrpcServer, GrpcTransport};
 use atoll_adapters::transport::sockets::{Sockets, Tcp};
 use atoll_front::{Availability, FrontConfig, FrontHandle, Unavailable};
 use atoll_macros::dyn_async;
@@ -64,7 +64,7 @@ fn participant(node: NodeId) -> ParticipantId {
 
 /// A running node.
 pub struct Member {
-    listening: Listening,
+    listening: GrpcServer,
     process: Arc<ThisNode>,
     running: JoinHandle<()>,
     /// Receives the outcome of the startup. `None` once it has been received.
@@ -76,33 +76,33 @@ pub struct Member {
 }
 
 /// Watches the database on which sessions are opened, or the reason why it is unavailable.
-type Place = watch::Receiver<Availability>;
+type AvailabilityWatch = watch::Receiver<Availability>;
 
 /// Starts a node. Opens its client listeners as soon as it has started or can report what it is waiting for.
 pub async fn start(config: &ServeConfig, me: NodeId, store: Arc<Store>) -> Result<(Member, FrontHandle), StartError> {
-    let first = wiring::first_password(config)?;
+    let initial_password = wiring::initial_password(config)?;
     let event_loop = EventLoop::start("atoll-nodes")?;
-    let (mut member, place) = begin(config, me, store, Arc::new(Tcp), Some(event_loop)).await?;
+    let (mut member, availability) = begin(config, me, store, Arc::new(Tcp), Some(event_loop)).await?;
     tokio::select! {
         biased;
         started = member.until_started() => started?,
-        () = until_explained(place.clone()) => {}
+        () = wait_for_unavailable_reason(availability.clone()) => {}
     }
     // Decide this before the node has rejoined, so that remote clients are admitted even if it cannot rejoin.
     let is_guarded = match member.process.terms.get() {
         Some(terms) => has_password(|key| terms.consensus.value(key)),
         // Health probes must reach a waiting node. No client can log in until the password is set.
-        None => member.had_password || first.is_some(),
+        None => member.had_password || initial_password.is_some(),
     };
-    let password_pending = password::set_in_background(place.clone(), first);
-    let front = FrontConfig { is_guarded, password_pending, ..wiring::front(config)? };
-    let front = atoll_front::serve(front, place, member.process.clone()).await?;
+    let password_pending = password::set_in_background(availability.clone(), initial_password);
+    let front = FrontConfig { has_password: is_guarded, password_pending, ..wiring::front(config)? };
+    let front = atoll_front::serve(front, availability, member.process.clone()).await?;
     Ok((member, front))
 }
 
 /// Returns when the node has a reason to reject clients immediately, or has failed.
-async fn until_explained(mut place: Place) {
-    let _ = place.wait_for(|now| matches!(now, Err(Unavailable::ForLong(_)))).await;
+async fn wait_for_unavailable_reason(mut availability: AvailabilityWatch) {
+    let _ = availability.wait_for(|now| matches!(now, Err(Unavailable::Indefinite(_)))).await;
 }
 
 /// Rejects an advertised address such as `0.0.0.0:7433` if the node is about to give it to other nodes. A cluster of
@@ -134,7 +134,7 @@ async fn begin(
     store: Arc<Store>,
     sockets: Arc<dyn Sockets>,
     event_loop: Option<EventLoop>,
-) -> Result<(Member, Place), StartError> {
+) -> Result<(Member, AvailabilityWatch), StartError> {
     let address = config.cluster.advertised();
     let listen_address =
         config.cluster.addr.resolve().map_err(|why| Error::new(ErrorKind::InvalidParameterValue, why))?;
@@ -158,22 +158,22 @@ async fn begin(
     let is_ready = move || this_node.upgrade().is_some_and(|node| node.is_set_up(needs_password));
     let bootstrap =
         Bootstrap::new(me, address.clone(), config.join.clone(), transport.clone(), marks.clone(), is_ready);
-    let answerers = services.answerers(&marks).with(Service::Bootstrap, bootstrap.clone());
-    let severing = options.severing.clone();
-    let passing_on = detours.answerer(answerers.clone(), move |node| severing.sever(node));
-    let listening = grpc::listen(listen_address, answerers.with(Service::Detours, passing_on), options).await?;
+    let handlers = services.handlers(&marks).with(Service::Bootstrap, bootstrap.clone());
+    let severing = options.disconnect_signal.clone();
+    let relay = detours.handler(handlers.clone(), move |node| severing.disconnect(node));
+    let listening = grpc::listen(listen_address, handlers.with(Service::Detours, relay), options).await?;
     check_advertised(config, stored.cluster().is_some())?;
     let known = marks.clone();
     listening.reject_requests_for(move |to| known.roster().addresses.iter().any(|(node, at)| *node != me && at == to));
     let set_listener = listening.cluster_setter();
     let set_cluster = Box::new(move |cluster| {
-        direct.belongs_to(cluster);
+        direct.set_cluster(cluster);
         set_listener(cluster);
     });
     marks.cluster().inspect(|cluster| set_cluster(*cluster));
 
     let had_password = has_password(|key| stored.value(key));
-    let (place, places) = watch::channel(Err(term::vacant()));
+    let (availability, availability_watch) = watch::channel(Err(term::no_coordinator()));
     let startup = Startup {
         config: config.clone(),
         me,
@@ -185,13 +185,16 @@ async fn begin(
         bootstrap,
         set_cluster,
         process: process.clone(),
-        place,
+        availability,
         consensus: OnceLock::new(),
-        since: tokio::time::Instant::now(),
+        started_at: tokio::time::Instant::now(),
     };
     let (started, outcome) = oneshot::channel();
     let running = tokio::spawn(startup.run(stored, started));
-    Ok((Member { listening, process, running, started: Some(outcome), had_password, _event_loop: event_loop }, places))
+    Ok((
+        Member { listening, process, running, started: Some(outcome), had_password, _event_loop: event_loop },
+        availability_watch,
+    ))
 }
 
 fn policy(election: Election) -> Policy {
@@ -220,7 +223,7 @@ impl Member {
     /// Hands the coordinator role to another node if this node holds it, so that a shutdown disturbs clients little.
     pub async fn resign(&self) {
         if let Some(terms) = self.process.terms.get() {
-            terms.is_ending.store(true, Ordering::Relaxed);
+            terms.is_shutting_down.store(true, Ordering::Relaxed);
             terms.coordination.resign().await;
         }
     }
@@ -246,24 +249,24 @@ impl Member {
 }
 
 /// Serves this node's embedded sites to other nodes.
-struct Sites {
+struct EmbeddedSiteHost {
     engine: Arc<EmbeddedEngine>,
     workspace: Workspace,
 }
 
 #[dyn_async]
-impl Host for Sites {
+impl SiteHost for EmbeddedSiteHost {
     async fn admit(&self, epoch: u64) -> Result<()> {
         self.engine.admit(epoch).await
     }
 
     fn site(&self, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>> {
-        self.engine.site_in(id, epoch)
+        self.engine.site_for_epoch(id, epoch)
     }
 
     async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {
         let size =
             |at: &Replica| self.engine.site(at.site).map(|site| site.statistics(at.fragment)).unwrap_or_default();
-        self.workspace.answer(branch, &query, size).await
+        self.workspace.execute_site_query(branch, &query, size).await
     }
 }

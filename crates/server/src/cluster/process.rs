@@ -12,8 +12,8 @@ use atoll_ports::cluster::{Cluster as _, NodeInfo};
 use atoll_ports::group::{GroupElection, GroupInfo};
 
 use super::Member;
-use super::current::Current;
-use super::term::{self, Terms};
+use super::current::CurrentNode;
+use super::term::{self, TermManager};
 use crate::gauges::{self, TransactionCounter};
 use crate::wiring;
 
@@ -22,17 +22,17 @@ pub struct ThisNode {
     pub me: NodeId,
     pub marks: Arc<Marks>,
     /// Set when the node has checked its store and entered its cluster.
-    pub terms: OnceLock<Arc<Terms>>,
+    pub terms: OnceLock<Arc<TermManager>>,
 }
 
 impl ThisNode {
-    fn terms(&self) -> Result<&Terms> {
+    fn terms(&self) -> Result<&TermManager> {
         let waiting = || Error::new(ErrorKind::SiteUnavailable, "this node has not joined its cluster yet");
         self.terms.get().map(|terms| &**terms).ok_or_else(waiting)
     }
 
     /// Returns the node's database, which exists from the first term on.
-    fn current(&self) -> Option<Arc<Current>> {
+    fn current(&self) -> Option<Arc<CurrentNode>> {
         self.terms.get()?.sessions.lock().as_ref().map(|(current, _)| current.clone())
     }
 
@@ -92,7 +92,7 @@ impl Process for ThisNode {
             })
         };
         let epoch = self.terms.get().and_then(|terms| match *terms.coordination.role().borrow() {
-            Role::Coordinator { epoch } | Role::Follows { epoch, .. } => Some(epoch),
+            Role::Coordinator { epoch } | Role::Follower { epoch, .. } => Some(epoch),
             Role::Vacant => None,
         });
         serde_json::json!({
@@ -108,8 +108,8 @@ impl Process for ThisNode {
     fn nodes(&self) -> Vec<NodeMetrics> {
         let views = self.terms.get().map(|terms| terms.members.views()).unwrap_or_default();
         let metrics = |info: NodeInfo| {
-            let told = views.iter().find(|view| view.node == info.node).map(|view| view.told).unwrap_or_default();
-            NodeMetrics::new(info, told.load, told.apply)
+            let reported = views.iter().find(|view| view.node == info.node).map(|view| view.told).unwrap_or_default();
+            NodeMetrics::new(info, reported.load, reported.apply)
         };
         self.members().into_iter().map(metrics).collect()
     }
@@ -141,11 +141,11 @@ impl Process for ThisNode {
     }
 
     async fn elect_leader(&self, group: &str, policy: Option<&str>) -> Result<GroupElection> {
-        self.current().ok_or_else(term::vacant)?.maintenance().elect(group, policy).await
+        self.current().ok_or_else(term::no_coordinator)?.maintenance().elect(group, policy).await
     }
 
     async fn timestamps(&self, count: u16) -> Result<Vec<Timestamp>> {
-        self.terms()?.timestamps.draw(count).await
+        self.terms()?.timestamps.generate(count).await
     }
 
     async fn timestamp(&self) -> Option<Timestamp> {

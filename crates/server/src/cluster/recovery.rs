@@ -13,9 +13,9 @@ use atoll_model::{ClusterId, NodeId, Result};
 use atoll_node::{Node, membership};
 use atoll_peers::consensus::Consensus;
 use atoll_peers::marks::{Marks, Phase};
-use atoll_peers::membership::Run;
+use atoll_peers::membership::IncarnationRecord;
 
-use super::term::Terms;
+use super::term::TermManager;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -26,10 +26,10 @@ pub(super) async fn begin_run(
     consensus: &Consensus,
     cluster: ClusterId,
     me: NodeId,
-) -> Result<Run> {
+) -> Result<IncarnationRecord> {
     let mut is_new = false;
     if marks.phase() == Phase::Joining {
-        while let Err(error) = consensus.caught_up().await {
+        while let Err(error) = consensus.wait_until_caught_up().await {
             tracing::info!(%error, "waiting for the catalog of the cluster");
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -40,22 +40,22 @@ pub(super) async fn begin_run(
             engine.mark_leaderless_replicas_stale().await?;
         }
     }
-    let run = marks.begin_run(cluster, consensus.applied_index()).await?;
+    let run = marks.begin_incarnation(cluster, consensus.applied_index()).await?;
     if is_new {
-        marks.rebuilt().await?;
+        marks.mark_rebuilt().await?;
     }
     engine.set_offline(marks.phase() == Phase::Rebuilding);
     Ok(run)
 }
 
 /// Takes the old replicas of this node out of service, if that is still to be done, and puts its sites online.
-pub(super) async fn finish(terms: &Terms, node: &Arc<Node>) {
+pub(super) async fn finish(terms: &TermManager, node: &Arc<Node>) {
     if terms.marks.phase() != Phase::Rebuilding {
         return;
     }
     let attempt = async || {
         node.report_lost_node(terms.me).await?;
-        terms.marks.rebuilt().await
+        terms.marks.mark_rebuilt().await
     };
     let mut logged = None;
     while let Err(error) = attempt().await {

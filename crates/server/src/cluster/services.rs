@@ -8,7 +8,7 @@ use std::sync::Arc;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_peers::marks::Marks;
-use atoll_ports::transport::{Answerer, Answerers, Conversation, Service};
+use atoll_ports::transport::{RpcHandler, RpcHandlers, RpcStream, Service};
 use bytes::Bytes;
 use parking_lot::RwLock;
 
@@ -39,9 +39,9 @@ impl Services {
     }
 
     /// Returns the RPC handlers for the listener.
-    pub(super) fn answerers(&self, marks: &Arc<Marks>) -> Answerers {
+    pub(super) fn handlers(&self, marks: &Arc<Marks>) -> RpcHandlers {
         let guarded = |slot: &Arc<Slot>| Arc::new(Guarded { marks: marks.clone(), slot: slot.clone() });
-        Answerers::default()
+        RpcHandlers::default()
             .with(Service::Marks, marks.clone())
             // Routes around a network partition are found by heartbeats, and marks need those routes.
             .with(Service::Membership, self.membership.clone())
@@ -56,13 +56,13 @@ impl Services {
 
 /// Holds the handler of a service, and rejects requests while there is none.
 pub(super) struct Slot {
-    handler: RwLock<Option<Arc<dyn Answerer>>>,
+    handler: RwLock<Option<Arc<dyn RpcHandler>>>,
     /// The kind of error that this service's callers expect from an unavailable node.
     kind: ErrorKind,
 }
 
 impl Slot {
-    pub(super) fn set(&self, handler: Arc<dyn Answerer>) {
+    pub(super) fn set(&self, handler: Arc<dyn RpcHandler>) {
         *self.handler.write() = Some(handler);
     }
 
@@ -70,19 +70,19 @@ impl Slot {
         *self.handler.write() = None;
     }
 
-    fn get(&self) -> Result<Arc<dyn Answerer>> {
+    fn get(&self) -> Result<Arc<dyn RpcHandler>> {
         self.handler.read().clone().ok_or_else(|| Error::new(self.kind, "this node is not ready to serve requests yet"))
     }
 }
 
 #[dyn_async]
-impl Answerer for Slot {
-    async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes> {
-        self.get()?.answer(from, question).await
+impl RpcHandler for Slot {
+    async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
+        self.get()?.handle_call(from, request).await
     }
 
-    async fn converse(&self, from: NodeId, opening: Bytes, conversation: Conversation) -> Result<()> {
-        self.get()?.converse(from, opening, conversation).await
+    async fn handle_stream(&self, from: NodeId, opening: Bytes, conversation: RpcStream) -> Result<()> {
+        self.get()?.handle_stream(from, opening, conversation).await
     }
 }
 
@@ -93,7 +93,7 @@ struct Guarded {
 }
 
 impl Guarded {
-    async fn handler_for(&self, from: NodeId) -> Result<Arc<dyn Answerer>> {
+    async fn handler_for(&self, from: NodeId) -> Result<Arc<dyn RpcHandler>> {
         let handler = self.slot.get()?;
         self.marks.admit(from).await.map_err(|error| Error::new(self.slot.kind, error.message().to_owned()))?;
         Ok(handler)
@@ -101,12 +101,12 @@ impl Guarded {
 }
 
 #[dyn_async]
-impl Answerer for Guarded {
-    async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes> {
-        self.handler_for(from).await?.answer(from, question).await
+impl RpcHandler for Guarded {
+    async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
+        self.handler_for(from).await?.handle_call(from, request).await
     }
 
-    async fn converse(&self, from: NodeId, opening: Bytes, conversation: Conversation) -> Result<()> {
-        self.handler_for(from).await?.converse(from, opening, conversation).await
+    async fn handle_stream(&self, from: NodeId, opening: Bytes, conversation: RpcStream) -> Result<()> {
+        self.handler_for(from).await?.handle_stream(from, opening, conversation).await
     }
 }

@@ -24,8 +24,8 @@ use tokio::time::Instant;
 use super::entry::Entry;
 use super::process::ThisNode;
 use super::services::Services;
-use super::term::Terms;
-use super::{Sites, groups, missing, policy, recovery, waiting};
+use super::term::TermManager;
+use super::{EmbeddedSiteHost, groups, missing, policy, recovery, waiting};
 use crate::config::ServeConfig;
 use crate::wiring;
 
@@ -47,9 +47,9 @@ pub(super) struct Startup {
     pub(super) bootstrap: Arc<Bootstrap>,
     pub(super) set_cluster: Box<dyn Fn(ClusterId) + Send + Sync>,
     pub(super) process: Arc<ThisNode>,
-    pub(super) place: watch::Sender<Availability>,
+    pub(super) availability: watch::Sender<Availability>,
     pub(super) consensus: OnceLock<Arc<Consensus>>,
-    pub(super) since: Instant,
+    pub(super) started_at: Instant,
 }
 
 impl Startup {
@@ -67,7 +67,7 @@ impl Startup {
             },
         };
         tracing::error!(detail = error.detail_text(), hint = error.hint_text(), "{}", error.message());
-        self.place.send_modify(|now| *now = Err(Unavailable::ForLong(error)));
+        self.availability.send_modify(|now| *now = Err(Unavailable::Indefinite(error)));
         report_started(&mut started);
         self.halt().await;
         std::future::pending().await
@@ -78,20 +78,20 @@ impl Startup {
             config: &self.config,
             me: self.me,
             address: &self.address,
-            own: self.engine.site(FIRST_SITE)?,
+            local_site: self.engine.site(FIRST_SITE)?,
             marks: &self.marks,
             bootstrap: &self.bootstrap,
-            place: &self.place,
+            availability: &self.availability,
             set_cluster: &*self.set_cluster,
         };
         let (has_cluster, has_peers) = (stored.cluster().is_some(), stored.members().iter().any(|m| m.node != self.me));
         // Another cluster at a member's address is not a configuration error. The founder may have lost its disk, and
         // needs to be contacted by this node.
-        let mut strangers = self.config.join.clone();
-        strangers.retain(|seed| stored.members().iter().all(|member| member.address != *seed));
+        let mut non_members = self.config.join.clone();
+        non_members.retain(|seed| stored.members().iter().all(|member| member.address != *seed));
         drop(stored);
         if has_cluster {
-            consensus::check_cluster(&*self.transport, &self.address, &strangers).await?;
+            consensus::check_cluster(&*self.transport, &self.address, &non_members).await?;
         }
         self.marks.start().await;
         if !has_cluster {
@@ -112,7 +112,7 @@ impl Startup {
         let terms = self.assemble(cluster, consensus).await?;
         self.process.terms.get_or_init(|| terms.clone());
         report_started(started);
-        terms.run(&self.place).await;
+        terms.run(&self.availability).await;
         Ok(())
     }
 
@@ -123,22 +123,29 @@ impl Startup {
             return verdict;
         }
         report_started(started);
-        let reason = || missing::without_verdict(self.me, &self.marks);
-        waiting::explain_while(&self.place, self.since + missing::HEARD, reason, self.marks.wait_for_verdict()).await
+        let reason = || missing::store_unverified_error(self.me, &self.marks);
+        waiting::explain_while(
+            &self.availability,
+            self.started_at + missing::DISCOVERY_DELAY,
+            reason,
+            self.marks.wait_for_verdict(),
+        )
+        .await
     }
 
     /// Starts everything that a member of a cluster runs besides Raft.
-    async fn assemble(&self, cluster: ClusterId, consensus: Arc<Consensus>) -> Result<Arc<Terms>> {
+    async fn assemble(&self, cluster: ClusterId, consensus: Arc<Consensus>) -> Result<Arc<TermManager>> {
         let Startup { config, me, engine, transport, services, marks, .. } = self;
         let store = engine.store();
         let run = recovery::begin_run(marks, engine, &consensus, cluster, *me).await?;
 
         let workspace = wiring::workspace(config)?;
-        let sites = SiteServer::new(Arc::new(Sites { engine: engine.clone(), workspace: workspace.clone() }));
+        let sites =
+            SiteServer::new(Arc::new(EmbeddedSiteHost { engine: engine.clone(), workspace: workspace.clone() }));
         if marks.phase() == Phase::Trusted {
             services.sites.set(sites.clone());
         }
-        let groups = groups::Groups::new(workspace.clone());
+        let groups = groups::GroupHost::new(workspace.clone());
         let group_sites = SiteServer::new(groups.clone());
         services.groups.set(group_sites.clone());
         let known = consensus.clone();
@@ -155,17 +162,17 @@ impl Startup {
         members.measure(store)?;
         let options = coordinator::Options { policy: policy(config.cluster.election), ..Default::default() };
         let coordination = Coordination::begin(options, consensus.clone(), members.clone());
-        let here = timestamps::Place {
+        let dependencies = timestamps::TimestampContext {
             store: store.clone(),
             transport: transport.clone(),
             consensus: consensus.clone(),
             members: members.clone(),
             coordination: coordination.clone(),
         };
-        let timestamps = ClusterTimestamps::begin(timestamps::Options::default(), here).await?;
+        let timestamps = ClusterTimestamps::begin(timestamps::Options::default(), dependencies).await?;
         services.timestamps.set(timestamps.clone());
 
-        Ok(Arc::new(Terms {
+        Ok(Arc::new(TermManager {
             config: config.clone(),
             me: *me,
             run,
@@ -184,7 +191,7 @@ impl Startup {
             sessions: parking_lot::Mutex::default(),
             services: services.clone(),
             since: Instant::now(),
-            is_ending: AtomicBool::new(false),
+            is_shutting_down: AtomicBool::new(false),
         }))
     }
 

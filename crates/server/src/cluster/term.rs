@@ -22,7 +22,7 @@ use atoll_node::Node;
 use atoll_peers::consensus::Consensus;
 use atoll_peers::coordinator::{Coordination, Role};
 use atoll_peers::marks::Marks;
-use atoll_peers::membership::{Members, Run};
+use atoll_peers::membership::{IncarnationRecord, Members};
 use atoll_peers::timestamps::ClusterTimestamps;
 use atoll_ports::cluster::Cluster;
 use atoll_ports::session::Database;
@@ -33,32 +33,32 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::current::Current;
-use super::island::deserted;
+use super::current::CurrentNode;
+use super::environment::ClusterEnvironment;
 use super::links::TermLinks;
+use super::minority::wait_until_no_coordinator;
 use super::recovery;
 use super::services::Services;
-use super::surroundings::Surroundings;
 use crate::config::ServeConfig;
 use crate::wiring;
 
 /// The delay before retrying to begin a term.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The timeout for a newly added node to get its site.
-const SETTLES: Duration = Duration::from_secs(30);
+const SITE_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The current node handle, and the database on which sessions are opened.
-type Sessions = (Arc<Current>, Arc<dyn Database>);
+type Sessions = (Arc<CurrentNode>, Arc<dyn Database>);
 
 /// The timeout for leaving a term gracefully.
-const FAREWELL: Duration = Duration::from_secs(3);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The state of this node that is shared by all terms.
-pub struct Terms {
+pub struct TermManager {
     pub(super) config: ServeConfig,
     pub(super) me: NodeId,
-    pub(super) run: Run,
+    pub(super) run: IncarnationRecord,
     pub(super) engine: Arc<EmbeddedEngine>,
     pub(super) replicator: Arc<atoll_node::Replicator>,
     pub(super) workspace: Workspace,
@@ -71,7 +71,7 @@ pub struct Terms {
     /// The server for this node's embedded sites.
     pub(super) sites: Arc<SiteServer>,
     /// The replica groups that this node drives, and their server.
-    pub(super) groups: Arc<super::groups::Groups>,
+    pub(super) groups: Arc<super::groups::GroupHost>,
     pub(super) group_sites: Arc<SiteServer>,
     /// The database for sessions. Set from the first term on.
     pub(super) sessions: Mutex<Option<Sessions>>,
@@ -79,13 +79,13 @@ pub struct Terms {
     /// The time at which this node started receiving heartbeats.
     pub(super) since: Instant,
     /// True if the process is shutting down.
-    pub(super) is_ending: AtomicBool,
+    pub(super) is_shutting_down: AtomicBool,
 }
 
 /// Returns the error for clients while the cluster has no coordinator.
-pub fn vacant() -> Unavailable {
+pub fn no_coordinator() -> Unavailable {
     let error = Error::new(ErrorKind::CannotConnectNow, "the cluster currently has no coordinator");
-    Unavailable::ForNow(error.hint(
+    Unavailable::Temporary(error.hint(
         "Electing one requires a majority of the nodes. GET /status on a node's HTTP port shows which are \
 alive. A node that was removed must be restarted with an empty data directory.",
     ))
@@ -95,22 +95,22 @@ alive. A node that was removed must be restarted with an empty data directory.",
 pub fn removed() -> Unavailable {
     // This SQLSTATE makes drivers with several hosts try the next one.
     let error = Error::new(ErrorKind::CannotConnectNow, "this node is no longer a member of the cluster");
-    Unavailable::ForLong(
+    Unavailable::Indefinite(
         error.hint("Connect to another node. To add this node again, restart it with an empty data directory."),
     )
 }
 
-impl Terms {
+impl TermManager {
     /// Joins successive terms and serves clients in them, until the task is aborted.
-    pub async fn run(self: Arc<Self>, place: &watch::Sender<Availability>) {
+    pub async fn run(self: Arc<Self>, availability: &watch::Sender<Availability>) {
         let mut role = self.coordination.role();
         loop {
             let now = *role.borrow_and_update();
-            place.send_modify(|now| *now = Err(vacant()));
+            availability.send_modify(|now| *now = Err(no_coordinator()));
             match now {
-                Role::Coordinator { epoch } => self.take_part(epoch, self.me, &mut role, place).await,
-                Role::Follows { node, epoch } => self.take_part(epoch, node, &mut role, place).await,
-                Role::Vacant => self.wait(&mut role, place).await,
+                Role::Coordinator { epoch } => self.participate(epoch, self.me, &mut role, availability).await,
+                Role::Follower { node, epoch } => self.participate(epoch, node, &mut role, availability).await,
+                Role::Vacant => self.wait_for_coordinator(&mut role, availability).await,
             }
             if role.has_changed().is_err() {
                 return;
@@ -119,44 +119,44 @@ impl Terms {
     }
 
     /// Takes part in a term until it ends, either on this node or in the whole cluster.
-    async fn take_part(
+    async fn participate(
         self: &Arc<Self>,
         epoch: u64,
         lead: NodeId,
         role: &mut watch::Receiver<Role>,
-        place: &watch::Sender<Availability>,
+        availability: &watch::Sender<Availability>,
     ) {
         let me = self.me;
         let is_over = |role: &Role| match *role {
             Role::Coordinator { epoch: now } => now != epoch || lead != me,
-            Role::Follows { epoch: now, .. } => now != epoch || lead == me,
+            Role::Follower { epoch: now, .. } => now != epoch || lead == me,
             // A follower is notified of the end by the coordinator.
             Role::Vacant => lead == me,
         };
         let watched = role.clone();
-        let begun = tokio::select! {
-            begun = self.begin(epoch, lead) => begun,
+        let active = tokio::select! {
+            active = self.begin(epoch, lead) => active,
             _ = role.wait_for(is_over) => return,
-            () = deserted(watched) => return,
-            () = self.explain(place), if self.is_new() => return,
+            () = wait_until_no_coordinator(watched) => return,
+            () = self.report_missing_nodes(availability), if self.is_new() => return,
         };
         let serve = async {
-            recovery::finish(self, &begun.node).await;
+            recovery::finish(self, &active.node).await;
             tracing::info!(epoch, %lead, "joined the term; this node now runs transactions");
-            place.send_modify(|now| *now = Ok(begun.database.clone()));
+            availability.send_modify(|now| *now = Ok(active.database.clone()));
             std::future::pending().await
         };
         tokio::select! {
             () = serve => {}
             // An error means that the process is shutting down.
             _ = role.wait_for(is_over) => {}
-            () = begun.node.lost() => if lead == me { self.coordination.has_broken_off(epoch) },
+            () = active.node.wait_for_term_end() => if lead == me { self.coordination.report_interruption(epoch) },
         }
         tracing::info!(epoch, "left the term");
-        place.send_modify(|now| *now = Err(vacant()));
+        availability.send_modify(|now| *now = Err(no_coordinator()));
         self.services.transactions.clear();
-        begun.node.abandon();
-        if let Some(upkeep) = begun.upkeep {
+        active.node.abandon();
+        if let Some(upkeep) = active.maintenance {
             upkeep.abort();
         }
     }
@@ -167,40 +167,40 @@ impl Terms {
     }
 
     /// Begins a term, retrying until it succeeds.
-    async fn begin(self: &Arc<Self>, epoch: u64, lead: NodeId) -> Begun {
-        let mut told = None;
+    async fn begin(self: &Arc<Self>, epoch: u64, lead: NodeId) -> ActiveTerm {
+        let mut logged_kind = None;
         loop {
             match self.open(epoch, lead).await {
-                Ok(begun) => return begun,
-                Err(error) if told.as_ref() == Some(&error.kind()) => {}
+                Ok(active) => return active,
+                Err(error) if logged_kind.as_ref() == Some(&error.kind()) => {}
                 Err(error) => {
                     tracing::info!(epoch, %lead, %error, "could not join the term; retrying");
-                    told = Some(error.kind());
+                    logged_kind = Some(error.kind());
                 }
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn open(self: &Arc<Self>, epoch: u64, lead: NodeId) -> Result<Begun> {
-        self.consensus.caught_up().await?;
+    async fn open(self: &Arc<Self>, epoch: u64, lead: NodeId) -> Result<ActiveTerm> {
+        self.consensus.wait_until_caught_up().await?;
         self.engine.admit(epoch).await?;
-        let links = TermLinks { here: self.clone(), lead, epoch, writer: Consensus::draw_run() };
-        let node = Node::open(Box::new(Surroundings::new(links))).await?;
-        self.groups.are_of(epoch, &node);
+        let links = TermLinks { terms: self.clone(), lead, epoch, writer: Consensus::generate_run_id() };
+        let node = Node::open(Box::new(ClusterEnvironment::new(links))).await?;
+        self.groups.set_term(epoch, &node);
         self.services.transactions.set(node.clone());
         let database = self.database(&node);
-        let upkeep = (lead == self.me).then(|| tokio::spawn(upkeep(self.clone(), node.clone())));
-        Ok(Begun { node, database, upkeep })
+        let maintenance = (lead == self.me).then(|| tokio::spawn(upkeep(self.clone(), node.clone())));
+        Ok(ActiveTerm { node, database, maintenance })
     }
 }
 
-impl Terms {
+impl TermManager {
     /// Leaves the term gracefully once no session remains, so that the other nodes need not detect a failure. Gives up
     /// after a timeout, for example if there is no majority.
     pub async fn leave(&self) {
         let Some(node) = self.sessions.lock().as_ref().map(|(current, _)| current.node()) else { return };
-        let closed = tokio::time::timeout(FAREWELL, node.close()).await;
+        let closed = tokio::time::timeout(LEAVE_TIMEOUT, node.close()).await;
         if !matches!(closed, Ok(Ok(()))) {
             tracing::debug!("could not leave the term cleanly; no acknowledged commit is lost");
         }
@@ -218,10 +218,10 @@ impl Terms {
     pub(super) fn database(&self, node: &Arc<Node>) -> Arc<dyn Database> {
         let mut sessions = self.sessions.lock();
         if let Some((current, database)) = &*sessions {
-            current.is(node.clone());
+            current.replace(node.clone());
             return database.clone();
         }
-        let current = Current::new(node.clone());
+        let current = CurrentNode::new(node.clone());
         let database: Arc<dyn Database> =
             Arc::new(wiring::sql_engine(current.clone(), self.workspace.clone(), &self.config));
         *sessions = Some((current, database.clone()));
@@ -230,23 +230,23 @@ impl Terms {
 }
 
 /// A term that this node has joined.
-struct Begun {
+struct ActiveTerm {
     node: Arc<Node>,
     database: Arc<dyn Database>,
     /// The maintenance task, on the coordinator only.
-    upkeep: Option<tokio::task::JoinHandle<()>>,
+    maintenance: Option<tokio::task::JoinHandle<()>>,
 }
 
 /// The coordinator's maintenance task, which ensures that every member has an embedded site. A new member gets its site
 /// once it is seen to be alive.
-async fn upkeep(terms: Arc<Terms>, node: Arc<Node>) {
-    let (mut changes, mut views) = (terms.consensus.changes(), terms.members.changes());
+async fn upkeep(terms: Arc<TermManager>, node: Arc<Node>) {
+    let (mut changes, mut views) = (terms.consensus.watch_members(), terms.members.changes());
     loop {
         views.mark_unchanged();
         let voters: Vec<NodeId> = changes.borrow_and_update().iter().filter(|m| m.voter).map(|m| m.node).collect();
         let mut done = true;
         for member in voters.into_iter().filter(|member| terms.members.is_alive(*member)) {
-            if let Err(error) = give_site(&node, member).await {
+            if let Err(error) = ensure_site(&node, member).await {
                 tracing::warn!(node = %member, %error, "could not create a site for a cluster member");
                 done = false;
             }
@@ -254,7 +254,7 @@ async fn upkeep(terms: Arc<Terms>, node: Arc<Node>) {
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             changed = views.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(PAUSE), if !done => {}
+            () = tokio::time::sleep(RETRY_DELAY), if !done => {}
         }
     }
 }
@@ -264,7 +264,7 @@ fn has_site(node: &Node, member: NodeId) -> bool {
 }
 
 /// Creates an embedded site on a member that has none.
-async fn give_site(node: &Arc<Node>, member: NodeId) -> Result<()> {
+async fn ensure_site(node: &Arc<Node>, member: NodeId) -> Result<()> {
     if has_site(node, member) {
         return Ok(());
     }
@@ -275,18 +275,18 @@ async fn give_site(node: &Arc<Node>, member: NodeId) -> Result<()> {
     transaction.commit().await.map(|_| ())
 }
 
-impl Terms {
+impl TermManager {
     /// Adds a spare node to the cluster. Returns once it has a site, even if the term changes in the meantime.
-    pub(super) async fn take_in(&self, address: &str) -> Result<()> {
+    pub(super) async fn add_spare_node(&self, address: &str) -> Result<()> {
         let member = self.consensus.invite(address).await?;
         let is_settled = || self.sessions.lock().as_ref().is_some_and(|(current, _)| has_site(&current.node(), member));
         let settled = async {
             while !is_settled() {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         };
         let late = || Error::new(ErrorKind::SiteUnavailable, format!("node {member} has joined but has no site yet"));
-        tokio::time::timeout(SETTLES, settled)
+        tokio::time::timeout(SITE_CREATION_TIMEOUT, settled)
             .await
             .map_err(|_| late().hint("The site is created once the coordinator receives a heartbeat from the node."))
     }

@@ -11,15 +11,15 @@ use atoll_peers::marks::Marks;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::missing::named;
-use super::term::vacant;
+use super::missing::format_nodes;
+use super::term::no_coordinator;
 
 /// The interval between updates of the reason.
 const EXPLAIN_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Awaits `work`. From the time `from` on, clients are rejected with the current `reason`.
 pub(super) async fn explain_while<T>(
-    place: &watch::Sender<Availability>,
+    availability: &watch::Sender<Availability>,
     from: Instant,
     reason: impl Fn() -> Error,
     work: impl Future<Output = T>,
@@ -34,7 +34,7 @@ pub(super) async fn explain_while<T>(
                 tracing::info!(detail = reason.detail_text(), hint = reason.hint_text(), "{}", reason.message());
                 logged = reason.message().to_owned();
             }
-            place.send_modify(|now| *now = Err(Unavailable::ForLong(reason)));
+            availability.send_modify(|now| *now = Err(Unavailable::Indefinite(reason)));
         }
     };
     let done = tokio::select! {
@@ -42,7 +42,7 @@ pub(super) async fn explain_while<T>(
         done = work => done,
         never = explain => never,
     };
-    place.send_modify(|now| *now = Err(vacant()));
+    availability.send_modify(|now| *now = Err(no_coordinator()));
     done
 }
 
@@ -61,11 +61,12 @@ pub(super) fn for_cluster(me: NodeId, marks: &Marks) -> Error {
 
 /// Returns the reason for a node that has found its cluster but is not a voter yet.
 pub(super) fn for_admission(me: NodeId, marks: &Marks) -> Error {
-    let voters = marks.rejoins().or_else(|| marks.caller()).map(|former| former.roster.voters).unwrap_or_default();
+    let voters =
+        marks.rejoining_cluster().or_else(|| marks.caller()).map(|former| former.roster.voters).unwrap_or_default();
     let others: Vec<NodeId> = voters.into_iter().filter(|node| *node != me).collect();
     Error::new(ErrorKind::CannotConnectNow, "this node is waiting for a majority of its cluster to admit it")
         .detail("A node with an empty or outdated data directory does not count towards that majority.")
-        .hint(format!("Start {}, or check the network between the nodes.", named(&others)))
+        .hint(format!("Start {}, or check the network between the nodes.", format_nodes(&others)))
 }
 
 /// Returns the reason for a member whose advertised address differs from the recorded one.

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The history of timestamp requests and responses in one simulation.
 #[derive(Debug, Default)]
-pub struct Timestamps {
+pub struct TimestampHistory {
     /// For each open request, the highest timestamp that had been issued when it started.
     open: BTreeMap<u64, Timestamp>,
-    given: BTreeSet<Timestamp>,
+    issued: BTreeSet<Timestamp>,
 }
 
 /// A violation of the timestamp guarantees.
@@ -38,16 +38,16 @@ pub enum Violation {
     },
     /// A response matches no open request.
     #[error("response to request {request}, which is not open")]
-    Unasked {
+    UnknownRequest {
         /// The request that the response refers to.
         request: u64,
     },
 }
 
-impl Timestamps {
+impl TimestampHistory {
     /// Records the start of a request.
-    pub fn asked(&mut self, request: u64) {
-        let highest = self.given.last().copied().unwrap_or(Timestamp(0));
+    pub fn record_request(&mut self, request: u64) {
+        let highest = self.issued.last().copied().unwrap_or(Timestamp(0));
         self.open.insert(request, highest);
     }
 
@@ -55,9 +55,9 @@ impl Timestamps {
     ///
     /// # Errors
     /// Fails if the response violates a guarantee.
-    pub fn answered(&mut self, request: u64, timestamp: Timestamp) -> Result<(), Violation> {
-        let Some(earlier) = self.open.remove(&request) else { return Err(Violation::Unasked { request }) };
-        if !self.given.insert(timestamp) {
+    pub fn record_response(&mut self, request: u64, timestamp: Timestamp) -> Result<(), Violation> {
+        let Some(earlier) = self.open.remove(&request) else { return Err(Violation::UnknownRequest { request }) };
+        if !self.issued.insert(timestamp) {
             return Err(Violation::Duplicate { request, timestamp });
         }
         if timestamp <= earlier {
@@ -70,8 +70,8 @@ impl Timestamps {
     ///
     /// # Errors
     /// Fails if the request is not open.
-    pub fn failed(&mut self, request: u64) -> Result<(), Violation> {
-        self.open.remove(&request).map(|_| ()).ok_or(Violation::Unasked { request })
+    pub fn record_failure(&mut self, request: u64) -> Result<(), Violation> {
+        self.open.remove(&request).map(|_| ()).ok_or(Violation::UnknownRequest { request })
     }
 
     /// Returns the requests that have no response yet.
@@ -80,8 +80,8 @@ impl Timestamps {
     }
 
     /// Returns the number of issued timestamps.
-    pub fn given(&self) -> usize {
-        self.given.len()
+    pub fn issued(&self) -> usize {
+        self.issued.len()
     }
 }
 
@@ -90,39 +90,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_at_the_same_time_may_be_answered_in_any_order() {
-        let mut history = Timestamps::default();
-        history.asked(1);
-        history.asked(2);
-        assert_eq!(history.answered(2, Timestamp(9)), Ok(()));
-        assert_eq!(history.answered(1, Timestamp(5)), Ok(()));
-        history.asked(3);
-        assert_eq!(history.answered(3, Timestamp(10)), Ok(()));
-        assert_eq!(history.given(), 3);
+    fn concurrent_requests_may_complete_in_any_order() {
+        let mut history = TimestampHistory::default();
+        history.record_request(1);
+        history.record_request(2);
+        assert_eq!(history.record_response(2, Timestamp(9)), Ok(()));
+        assert_eq!(history.record_response(1, Timestamp(5)), Ok(()));
+        history.record_request(3);
+        assert_eq!(history.record_response(3, Timestamp(10)), Ok(()));
+        assert_eq!(history.issued(), 3);
     }
 
     #[test]
-    fn what_was_asked_after_an_answer_is_above_it() {
-        let mut history = Timestamps::default();
-        history.asked(1);
-        assert_eq!(history.answered(1, Timestamp(9)), Ok(()));
-        history.asked(2);
+    fn detects_real_time_order_violation() {
+        let mut history = TimestampHistory::default();
+        history.record_request(1);
+        assert_eq!(history.record_response(1, Timestamp(9)), Ok(()));
+        history.record_request(2);
         let order = Violation::Order { request: 2, timestamp: Timestamp(8), earlier: Timestamp(9) };
-        assert_eq!(history.answered(2, Timestamp(8)), Err(order));
+        assert_eq!(history.record_response(2, Timestamp(8)), Err(order));
     }
 
     #[test]
-    fn no_timestamp_is_given_twice_and_none_to_nobody() {
-        let mut history = Timestamps::default();
-        history.asked(1);
-        history.asked(2);
-        history.asked(3);
-        assert_eq!(history.answered(1, Timestamp(9)), Ok(()));
+    fn detects_duplicate_and_unrequested_timestamps() {
+        let mut history = TimestampHistory::default();
+        history.record_request(1);
+        history.record_request(2);
+        history.record_request(3);
+        assert_eq!(history.record_response(1, Timestamp(9)), Ok(()));
         let duplicate = Violation::Duplicate { request: 2, timestamp: Timestamp(9) };
-        assert_eq!(history.answered(2, Timestamp(9)), Err(duplicate));
-        assert_eq!(history.answered(1, Timestamp(10)), Err(Violation::Unasked { request: 1 }));
+        assert_eq!(history.record_response(2, Timestamp(9)), Err(duplicate));
+        assert_eq!(history.record_response(1, Timestamp(10)), Err(Violation::UnknownRequest { request: 1 }));
         assert_eq!(history.open().collect::<Vec<_>>(), [3]);
-        assert_eq!(history.failed(3), Ok(()));
-        assert_eq!(history.failed(3), Err(Violation::Unasked { request: 3 }));
+        assert_eq!(history.record_failure(3), Ok(()));
+        assert_eq!(history.record_failure(3), Err(Violation::UnknownRequest { request: 3 }));
     }
 }

@@ -4,8 +4,8 @@ use crate::run;
 use atoll_model::{NodeId, Result, Timestamp};
 use atoll_protocol::timestamp::{Reply, Request, ServerId, SessionId, WaiterId};
 use atoll_protocol::{Incarnation, Time};
-use atoll_sim::timestamp::{Ask, Message, Node, Report, Settings};
-use atoll_sim::{Boot, Disk, Effect, EffectOf, Event, EventOf, Faults, Often, Process, Rng, Run, Trace};
+use atoll_sim::timestamp::{Message, Node, Report, RequestTimestamp, Settings};
+use atoll_sim::{Boot, Disk, Effect, EffectOf, Event, EventOf, FaultSchedule, Faults, Process, Rng, Run, Trace};
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 use std::time::Duration;
@@ -14,18 +14,19 @@ use std::time::Duration;
 const SEEDS: u64 = 300;
 
 /// Runs seeds until one fails, and returns its error message.
-fn found<P>() -> Option<String>
+fn first_failure<P>() -> Option<String>
 where
-    P: Process<Settings = Settings, Command = Ask, Report = Report>,
+    P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report>,
 {
-    (0..SEEDS)
-        .find_map(|seed| run::drawn::<P>(Run { seed, trace: Trace::Off }).err().map(|e| format!("seed {seed}: {e}")))
+    (0..SEEDS).find_map(|seed| {
+        run::run_random::<P>(Run { seed, trace: Trace::Off }).err().map(|e| format!("seed {seed}: {e}"))
+    })
 }
 
 /// Returns true if the error is a violation of uniqueness or real-time order.
-fn breaks_a_promise(wrong: Option<String>) -> bool {
-    println!("{wrong:?}");
-    wrong.is_some_and(|wrong| wrong.contains("was issued before"))
+fn is_violation(error: Option<String>) -> bool {
+    println!("{error:?}");
+    error.is_some_and(|error| error.contains("was issued before"))
 }
 
 /// Defines a process that wraps a [`Node`] and alters its startup or its effects.
@@ -37,7 +38,7 @@ macro_rules! node_but {
         impl Process for $name {
             type Settings = Settings;
             type Message = Message;
-            type Command = Ask;
+            type Command = RequestTimestamp;
             type Report = Report;
 
             fn start(boot: Boot<'_, Settings>) -> (Self, Vec<EffectOf<Self>>) {
@@ -82,13 +83,13 @@ fn unsynced(node: &mut Node, now: Time, effects: Effects) -> Effects {
 }
 
 /// Requests each sync but reports it as complete immediately, so replies do not wait for the disk.
-fn impatient(node: &mut Node, now: Time, effects: Effects) -> Effects {
+fn skip_sync_wait(node: &mut Node, now: Time, effects: Effects) -> Effects {
     let mut out = vec![];
     for effect in effects {
         if let Effect::Sync(number) = effect {
             out.push(Effect::Sync(number));
             let effects = node.step(now, Event::Synced(number));
-            out.extend(impatient(node, now, effects));
+            out.extend(skip_sync_wait(node, now, effects));
         } else {
             out.push(effect);
         }
@@ -106,7 +107,7 @@ fn repeating(_: &mut Node, _: Time, mut effects: Effects) -> Effects {
     effects
 }
 
-fn amnesiac(boot: Boot<'_, Settings>) -> (Node, Effects) {
+fn start_with_empty_disk(boot: Boot<'_, Settings>) -> (Node, Effects) {
     Node::start(Boot { disk: &Disk::default(), ..boot })
 }
 
@@ -120,11 +121,11 @@ node_but!(
 );
 node_but!(
     /// A server that syncs its limit but does not wait for the sync.
-    RepliesBeforeSync, start: Node::start, effects: impatient
+    RepliesBeforeSync, start: Node::start, effects: skip_sync_wait
 );
 node_but!(
     /// A server that loses its limit in a crash.
-    LosesLimit, start: amnesiac, effects: untouched
+    LosesLimit, start: start_with_empty_disk, effects: untouched
 );
 node_but!(
     /// A client that reuses session IDs after a crash, so that late replies count in new sessions.
@@ -140,7 +141,7 @@ node_but!(
 );
 
 /// A client that uses the largest of the first `NEEDS` replies, without advancing the other servers.
-struct Hasty<const NEEDS: usize> {
+struct NoCatchUpClient<const NEEDS: usize> {
     /// The wrapped node, which runs the server.
     node: Node,
     run: Incarnation,
@@ -149,22 +150,22 @@ struct Hasty<const NEEDS: usize> {
     waiting: BTreeMap<u64, (WaiterId, BTreeMap<ServerId, u64>)>,
 }
 
-impl<const NEEDS: usize> Process for Hasty<NEEDS> {
+impl<const NEEDS: usize> Process for NoCatchUpClient<NEEDS> {
     type Settings = Settings;
     type Message = Message;
-    type Command = Ask;
+    type Command = RequestTimestamp;
     type Report = Report;
 
     fn start(boot: Boot<'_, Settings>) -> (Self, Vec<EffectOf<Self>>) {
         let (run, settings) = (boot.run, *boot.settings);
         let (node, effects) = Node::start(boot);
-        (Hasty { node, run, settings, begun: 0, waiting: BTreeMap::new() }, effects)
+        (NoCatchUpClient { node, run, settings, begun: 0, waiting: BTreeMap::new() }, effects)
     }
 
     fn step(&mut self, now: Time, event: EventOf<Self>) -> Vec<EffectOf<Self>> {
         match event {
-            Event::Command(Ask(waiter)) => self.ask(waiter),
-            Event::Message(_, Message::Reply(reply)) => self.hear(reply).into_iter().collect(),
+            Event::Command(RequestTimestamp(waiter)) => self.start_session(waiter),
+            Event::Message(_, Message::Reply(reply)) => self.on_reply(reply).into_iter().collect(),
             event => self.node.step(now, event),
         }
     }
@@ -174,17 +175,17 @@ impl<const NEEDS: usize> Process for Hasty<NEEDS> {
     }
 }
 
-impl<const NEEDS: usize> Hasty<NEEDS> {
-    fn ask(&mut self, waiter: WaiterId) -> Vec<EffectOf<Self>> {
+impl<const NEEDS: usize> NoCatchUpClient<NEEDS> {
+    fn start_session(&mut self, waiter: WaiterId) -> Vec<EffectOf<Self>> {
         self.begun += 1;
         self.waiting.insert(self.begun, (waiter, BTreeMap::new()));
         let session = SessionId { client: self.run, number: self.begun };
         let request = Message::Request(Request { session, above: 0, count: NonZeroU16::MIN });
         let sends = self.settings.servers.ids().map(|id| Effect::Send(NodeId(u16::from(id.0)), request));
-        [Effect::Report(Report::Asked(waiter))].into_iter().chain(sends).collect()
+        [Effect::Report(Report::Requested(waiter))].into_iter().chain(sends).collect()
     }
 
-    fn hear(&mut self, reply: Reply) -> Option<EffectOf<Self>> {
+    fn on_reply(&mut self, reply: Reply) -> Option<EffectOf<Self>> {
         let number = reply.session.number;
         let (waiter, replies) = self.waiting.get_mut(&number).filter(|_| reply.session.client == self.run)?;
         replies.entry(reply.server).or_insert(reply.clock);
@@ -192,16 +193,16 @@ impl<const NEEDS: usize> Hasty<NEEDS> {
             return None;
         }
         let (clock, server) = replies.iter().map(|(server, clock)| (*clock, *server)).max()?;
-        let answer = Report::Answered(*waiter, Ok(self.settings.servers.timestamp(server, clock)));
+        let result = Report::Completed(*waiter, Ok(self.settings.servers.timestamp(server, clock)));
         self.waiting.remove(&number);
-        Some(Effect::Report(answer))
+        Some(Effect::Report(result))
     }
 }
 
 /// The number of extra values that each session reserves.
 const SPARE: u16 = 8;
 
-/// A client whose sessions reserve extra values, which is harmless. If `LATE` is true, it gives them to waiters that
+/// A client whose sessions reserve extra values, which is harmless. If `LATE_COMMIT_MICROS` is true, it gives them to waiters that
 /// arrive during the session.
 struct Sharing<const LATE: bool> {
     node: Node,
@@ -213,7 +214,7 @@ struct Sharing<const LATE: bool> {
 impl<const LATE: bool> Process for Sharing<LATE> {
     type Settings = Settings;
     type Message = Message;
-    type Command = Ask;
+    type Command = RequestTimestamp;
     type Report = Report;
 
     fn start(boot: Boot<'_, Settings>) -> (Self, Vec<EffectOf<Self>>) {
@@ -223,10 +224,10 @@ impl<const LATE: bool> Process for Sharing<LATE> {
     }
 
     fn step(&mut self, now: Time, event: EventOf<Self>) -> Vec<EffectOf<Self>> {
-        if let Event::Command(Ask(waiter)) = &event {
+        if let Event::Command(RequestTimestamp(waiter)) = &event {
             if LATE && self.first.is_some() && self.joined.len() < usize::from(SPARE) {
                 self.joined.push(*waiter);
-                return vec![Effect::Report(Report::Asked(*waiter))];
+                return vec![Effect::Report(Report::Requested(*waiter))];
             }
             self.first.get_or_insert(*waiter);
         }
@@ -235,12 +236,14 @@ impl<const LATE: bool> Process for Sharing<LATE> {
             if let Effect::Send(_, Message::Request(request)) = &mut effect {
                 request.count = request.count.saturating_add(SPARE);
             }
-            let answer = match &effect {
-                Effect::Report(Report::Answered(waiter, answer)) if self.first == Some(*waiter) => Some(answer.clone()),
+            let result = match &effect {
+                Effect::Report(Report::Completed(waiter, result)) if self.first == Some(*waiter) => {
+                    Some(result.clone())
+                }
                 _ => None,
             };
             out.push(effect);
-            out.extend(answer.into_iter().flat_map(|answer| self.share(&answer)));
+            out.extend(result.into_iter().flat_map(|result| self.share(&result)));
         }
         out
     }
@@ -252,67 +255,71 @@ impl<const LATE: bool> Process for Sharing<LATE> {
 
 impl<const LATE: bool> Sharing<LATE> {
     /// Gives the late waiters the extra values, which are just below the first waiter's.
-    fn share(&mut self, answer: &Result<Timestamp>) -> Vec<EffectOf<Self>> {
+    fn share(&mut self, result: &Result<Timestamp>) -> Vec<EffectOf<Self>> {
         self.first = None;
-        let below = |nth: u64| answer.clone().map(|timestamp| Timestamp(timestamp.0 - nth * self.servers));
+        let below = |nth: u64| result.clone().map(|timestamp| Timestamp(timestamp.0 - nth * self.servers));
         let joined = std::mem::take(&mut self.joined).into_iter().zip(1..);
-        joined.map(|(waiter, nth)| Effect::Report(Report::Answered(waiter, below(nth)))).collect()
+        joined.map(|(waiter, nth)| Effect::Report(Report::Completed(waiter, below(nth)))).collect()
     }
 }
 
 #[test]
-fn a_service_that_is_not_broken_is_not_found_out() {
-    let wrong = (0..5).find_map(|seed| run::drawn::<Sound>(Run { seed, trace: Trace::Off }).err());
-    assert_eq!(wrong, None);
-    let wrong = (0..5).find_map(|seed| run::drawn::<Sharing<false>>(Run { seed, trace: Trace::Off }).err());
-    assert_eq!(wrong, None, "extra values should be harmless");
+fn correct_service_passes_the_checks() {
+    let error = (0..5).find_map(|seed| run::run_random::<Sound>(Run { seed, trace: Trace::Off }).err());
+    assert_eq!(error, None);
+    let error = (0..5).find_map(|seed| run::run_random::<Sharing<false>>(Run { seed, trace: Trace::Off }).err());
+    assert_eq!(error, None, "extra values should be harmless");
 }
 
 #[test]
-fn a_client_that_lets_waiters_join_a_session_under_way_is_found_out() {
-    assert!(breaks_a_promise(found::<Sharing<true>>()));
+fn detects_waiters_joining_a_running_session() {
+    assert!(is_violation(first_failure::<Sharing<true>>()));
 }
 
 #[test]
-fn a_server_that_forgets_to_sync_its_limit_is_found_out() {
-    assert!(breaks_a_promise(found::<Unsynced>()));
+fn detects_server_that_never_syncs() {
+    assert!(is_violation(first_failure::<Unsynced>()));
 }
 
 #[test]
-fn a_server_that_does_not_wait_for_its_limit_is_found_out() {
+fn detects_server_that_replies_before_sync() {
     // Use a tiny lease and slow syncs, so that the new limit is needed immediately and becomes durable late.
-    let often = Often { every: Duration::from_millis(20), least: Duration::ZERO, most: Duration::from_millis(20) };
+    let schedule = FaultSchedule {
+        every: Duration::from_millis(20),
+        min_duration: Duration::ZERO,
+        max_duration: Duration::from_millis(20),
+    };
     let sync_slowest = Duration::from_millis(40);
-    let faults = Faults { crashes: Some(often), sync_fastest: sync_slowest, sync_slowest, ..Faults::none() };
-    let wrong = (0..SEEDS).find_map(|seed| {
-        let mut settings = run::settings(&mut Rng::new(seed ^ run::DRAWN));
-        settings.iter_mut().for_each(|settings| settings.serving.lease = 2);
-        run::trouble::<RepliesBeforeSync>(Run { seed, trace: Trace::Off }, faults, settings).err()
+    let faults = Faults { crashes: Some(schedule), sync_fastest: sync_slowest, sync_slowest, ..Faults::none() };
+    let error = (0..SEEDS).find_map(|seed| {
+        let mut settings = run::settings(&mut Rng::new(seed ^ run::CONFIG_SEED_SALT));
+        settings.iter_mut().for_each(|settings| settings.server_options.lease = 2);
+        run::run_with_faults::<RepliesBeforeSync>(Run { seed, trace: Trace::Off }, faults, settings).err()
     });
-    assert!(breaks_a_promise(wrong));
+    assert!(is_violation(error));
 }
 
 #[test]
-fn a_server_without_memory_is_found_out() {
-    assert!(breaks_a_promise(found::<LosesLimit>()));
+fn detects_server_that_loses_its_limit() {
+    assert!(is_violation(first_failure::<LosesLimit>()));
 }
 
 #[test]
-fn a_server_that_gives_out_values_twice_is_found_out() {
-    assert!(breaks_a_promise(found::<Repeating>()));
+fn detects_server_that_issues_values_twice() {
+    assert!(is_violation(first_failure::<Repeating>()));
 }
 
 #[test]
-fn a_client_that_counts_sessions_anew_after_a_crash_is_found_out() {
-    assert!(breaks_a_promise(found::<ReusesSessionIds>()));
+fn detects_client_that_reuses_session_ids() {
+    assert!(is_violation(first_failure::<ReusesSessionIds>()));
 }
 
 #[test]
-fn a_client_that_asks_one_server_is_found_out() {
-    assert!(breaks_a_promise(found::<Hasty<1>>()));
+fn detects_client_that_uses_one_server() {
+    assert!(is_violation(first_failure::<NoCatchUpClient<1>>()));
 }
 
 #[test]
-fn a_client_that_does_not_see_to_it_that_a_majority_has_got_so_far_is_found_out() {
-    assert!(breaks_a_promise(found::<Hasty<2>>()));
+fn detects_client_that_does_not_advance_a_majority() {
+    assert!(is_violation(first_failure::<NoCatchUpClient<2>>()));
 }

@@ -8,9 +8,9 @@ mod broken;
 mod run;
 
 use atoll_model::NodeId;
-use atoll_protocol::timestamp::{Servers, server};
+use atoll_protocol::timestamp::{ServerCount, server};
 use atoll_sim::timestamp::Node;
-use atoll_sim::{Campaign, Counts, Faults, Moment, Rng, Run, Trace, Weather, explore};
+use atoll_sim::{Campaign, Counts, Faults, NetworkConditions, Rng, Run, SimTime, Trace, explore};
 use run::{Service, settings};
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ fn campaign(test: &'static str) -> Campaign<'static> {
 #[test]
 fn timestamps_are_unique_and_in_real_time_order_through_all_faults() -> Result<(), String> {
     let name = "timestamps_are_unique_and_in_real_time_order_through_all_faults";
-    let explored = explore(campaign(name), |total: &Total| total.sessions >= 100_000, run::drawn::<Node>)?;
+    let explored = explore(campaign(name), |total: &Total| total.sessions >= 100_000, run::run_random::<Node>)?;
     let total = explored.total;
     let Counts { lost, crashes, pauses, cuts, failed_syncs, .. } = total.counts;
     let all = [lost, crashes, pauses, cuts, failed_syncs];
@@ -58,13 +58,13 @@ fn timestamps_are_unique_and_in_real_time_order_through_all_faults() -> Result<(
 
 /// Covers a single server, which needs no other node, and five servers, of which two may be down.
 #[test]
-fn any_odd_number_of_servers() -> Result<(), String> {
+fn works_with_one_and_five_servers() -> Result<(), String> {
     for (number, seed) in [1, 5].into_iter().flat_map(|number| (0..20).map(move |seed| (number, seed))) {
-        let mut rng = Rng::new(seed ^ run::DRAWN);
-        let (faults, mut settings) = (Faults::drawn(&mut rng), settings(&mut rng));
-        let servers = Servers::new(number).map_err(|e| e.to_string())?;
+        let mut rng = Rng::new(seed ^ run::CONFIG_SEED_SALT);
+        let (faults, mut settings) = (Faults::random(&mut rng), settings(&mut rng));
+        let servers = ServerCount::new(number).map_err(|e| e.to_string())?;
         settings.iter_mut().for_each(|settings| settings.servers = servers);
-        run::trouble::<Node>(Run { seed, trace: Trace::Off }, faults, settings)
+        run::run_with_faults::<Node>(Run { seed, trace: Trace::Off }, faults, settings)
             .map_err(|e| format!("{number} servers, seed {seed}: {e}"))?;
     }
     Ok(())
@@ -74,11 +74,13 @@ fn any_odd_number_of_servers() -> Result<(), String> {
 #[test]
 fn one_server_of_three_may_be_down() -> Result<(), String> {
     let run = |Run { seed, trace }: Run| {
-        let mut rng = Rng::new(seed ^ run::DRAWN);
+        let mut rng = Rng::new(seed ^ run::CONFIG_SEED_SALT);
         let mut settings = settings(&mut rng);
         // A server with room for only one reply drops concurrent requests, and a client with a 50 ms timeout does not
         // retry in time.
-        settings.iter_mut().for_each(|settings| settings.serving.waiting = server::Options::default().waiting);
+        settings
+            .iter_mut()
+            .for_each(|settings| settings.server_options.max_waiting = server::Options::default().max_waiting);
         let mut service = Service::<Node>::new(seed, Faults::none(), settings, trace);
         let (clients, mut down) = ([NodeId(3), NodeId(4)], NodeId(rng.below(3) as u16));
         for second in 0..20 {
@@ -89,9 +91,9 @@ fn one_server_of_three_may_be_down() -> Result<(), String> {
                 service.world.start(down);
                 down = NodeId((down.0 + 1) % 3);
             }
-            let before = clients.map(|client| service.given_at(client));
-            service.ask_until(Moment(1_000_000 * (second + 1)))?;
-            let after = clients.map(|client| service.given_at(client));
+            let before = clients.map(|client| service.issued_at(client));
+            service.request_until(SimTime(1_000_000 * (second + 1)))?;
+            let after = clients.map(|client| service.issued_at(client));
             for ((client, before), after) in clients.iter().zip(before).zip(after) {
                 if after < before + 10 {
                     return Err(format!("{} timestamps at {client} in second {second}", after - before));
@@ -110,14 +112,14 @@ fn one_server_of_three_may_be_down() -> Result<(), String> {
 
 /// Lost messages delay requests but never fail them, even if one server is down so that both others must respond.
 #[test]
-fn lost_messages_are_made_good() -> Result<(), String> {
-    let weather = Weather { loss: 200, copies: 100, ..Weather::fair() };
+fn recovers_from_lost_messages() -> Result<(), String> {
+    let network = NetworkConditions { loss: 200, duplicates: 100, ..NetworkConditions::healthy() };
     for seed in 0..10 {
         let settings = vec![run::default_settings(); usize::from(run::NODES)];
-        let mut service = Service::<Node>::new(seed, Faults { weather, ..Faults::none() }, settings, Trace::Off);
+        let mut service = Service::<Node>::new(seed, Faults { network, ..Faults::none() }, settings, Trace::Off);
         service.world.crash(NodeId(0));
-        service.ask_until(Moment(5_000_000))?;
-        service.live_until(Moment(10_000_000))?;
+        service.request_until(SimTime(5_000_000))?;
+        service.run_until(SimTime(10_000_000))?;
         let total = service.total();
         assert!(total.failed == 0 && total.timestamps > 500 && service.open() == 0, "seed {seed}: {total:?}");
     }
@@ -127,30 +129,30 @@ fn lost_messages_are_made_good() -> Result<(), String> {
 /// Without faults, the median latency is at most 1.2 round trips.
 #[test]
 fn a_timestamp_takes_one_round_trip() -> Result<(), String> {
-    let weather = Weather::fair();
-    let round_trip = weather.fastest + weather.slowest;
+    let network = NetworkConditions::healthy();
+    let round_trip = network.fastest + network.slowest;
     let mut service =
         Service::<Node>::new(1, Faults::none(), vec![run::default_settings(); usize::from(run::NODES)], Trace::Off);
-    service.ask_until(Moment(10_000_000))?;
-    let mut waits = service.waits().to_vec();
+    service.request_until(SimTime(10_000_000))?;
+    let mut waits = service.latencies().to_vec();
     waits.sort_unstable();
-    let (half, most) = (waits[waits.len() / 2], waits[waits.len() * 99 / 100]);
-    println!("{} timestamps, round trip {round_trip:?}: p50 {half:?}, p99 {most:?}", waits.len());
+    let (p50, p99) = (waits[waits.len() / 2], waits[waits.len() * 99 / 100]);
+    println!("{} timestamps, round trip {round_trip:?}: p50 {p50:?}, p99 {p99:?}", waits.len());
     assert!(waits.len() > 1000);
-    assert!(half <= round_trip.mul_f64(1.2), "p50 is {half:?}");
-    assert!(half > Duration::from_micros(450), "p50 of {half:?} is less than the minimum network delay");
+    assert!(p50 <= round_trip.mul_f64(1.2), "p50 is {p50:?}");
+    assert!(p50 > Duration::from_micros(450), "p50 of {p50:?} is less than the minimum network delay");
     Ok(())
 }
 
 /// Two runs with the same seed produce identical traces.
 #[test]
-fn a_seed_is_a_run() -> Result<(), String> {
+fn runs_are_deterministic() -> Result<(), String> {
     for seed in 0..5 {
-        let once = run::drawn::<Node>(Run { seed, trace: Trace::Hashed })?;
-        let again = run::drawn::<Node>(Run { seed, trace: Trace::Hashed })?;
+        let once = run::run_random::<Node>(Run { seed, trace: Trace::Hashed })?;
+        let again = run::run_random::<Node>(Run { seed, trace: Trace::Hashed })?;
         assert!(once.fingerprint.is_some());
         assert_eq!(format!("{once:?}"), format!("{again:?}"), "seed {seed}");
-        let other = run::drawn::<Node>(Run { seed: seed + 1, trace: Trace::Hashed })?;
+        let other = run::run_random::<Node>(Run { seed: seed + 1, trace: Trace::Hashed })?;
         assert_ne!(once.fingerprint, other.fingerprint, "seed {seed} and the next");
     }
     Ok(())

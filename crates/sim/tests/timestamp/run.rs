@@ -3,10 +3,10 @@
 use crate::Total;
 use atoll_model::{NodeId, Timestamp};
 use atoll_protocol::Backoff;
-use atoll_protocol::timestamp::{ServerId, Servers, WaiterId, client, server};
-use atoll_sim::history::timestamps::Timestamps;
-use atoll_sim::timestamp::{Ask, Report, Settings};
-use atoll_sim::{Faults, Moment, News, Process, Rng, Run, Trace, World};
+use atoll_protocol::timestamp::{ServerCount, ServerId, WaiterId, client, server};
+use atoll_sim::history::timestamps::TimestampHistory;
+use atoll_sim::timestamp::{Report, RequestTimestamp, Settings};
+use atoll_sim::{Faults, Observation, Process, Rng, Run, SimTime, Trace, World};
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 use std::time::Duration;
@@ -15,25 +15,25 @@ use std::time::Duration;
 const SERVERS: u8 = 3;
 pub(crate) const NODES: u8 = 5;
 /// The end of the fault injection phase.
-const TROUBLED: Moment = Moment(5_000_000);
+const FAULTS_END: SimTime = SimTime(5_000_000);
 /// XORed with the seed, so that a run's configuration does not use the same random numbers as its simulation.
-pub(crate) const DRAWN: u64 = 0x5eed;
+pub(crate) const CONFIG_SEED_SALT: u64 = 0x5eed;
 /// The time allowed for recovery, which exceeds every pause, delay and timeout.
 const REST: Duration = Duration::from_secs(20);
 
 /// A simulated cluster and the history of its timestamp requests.
 pub(crate) struct Service<P: Process> {
     pub(crate) world: World<P>,
-    history: Timestamps,
-    open: BTreeMap<u64, (NodeId, Moment)>,
-    asked: u64,
-    given: BTreeMap<NodeId, usize>,
-    waits: Vec<Duration>,
+    history: TimestampHistory,
+    open: BTreeMap<u64, (NodeId, SimTime)>,
+    request_count: u64,
+    issued: BTreeMap<NodeId, usize>,
+    latencies: Vec<Duration>,
     sessions: usize,
     failed: usize,
 }
 
-impl<P: Process<Settings = Settings, Command = Ask, Report = Report>> Service<P> {
+impl<P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report>> Service<P> {
     /// Creates the cluster. The first nodes are the servers.
     pub(crate) fn new(seed: u64, faults: Faults, settings: Vec<Settings>, trace: Trace) -> Service<P> {
         let settings = settings.into_iter().zip(0..).map(|(settings, node)| Settings {
@@ -42,78 +42,78 @@ impl<P: Process<Settings = Settings, Command = Ask, Report = Report>> Service<P>
         });
         Service {
             world: World::new(seed, faults, settings.collect(), trace),
-            history: Timestamps::default(),
+            history: TimestampHistory::default(),
             open: BTreeMap::new(),
-            asked: 0,
-            given: BTreeMap::new(),
-            waits: vec![],
+            request_count: 0,
+            issued: BTreeMap::new(),
+            latencies: vec![],
             sessions: 0,
             failed: 0,
         }
     }
 
     /// Issues requests at random nodes until `end`, singly or in bursts.
-    pub(crate) fn ask_until(&mut self, end: Moment) -> Result<(), String> {
+    pub(crate) fn request_until(&mut self, end: SimTime) -> Result<(), String> {
         while self.world.now() < end {
             let pause = Duration::from_micros(self.world.rng().between(0, 5000));
-            self.live_until((self.world.now() + pause).min(end))?;
+            self.run_until((self.world.now() + pause).min(end))?;
             let node = NodeId(self.world.rng().below(NODES.into()) as u16);
             let together = if self.world.rng().chance(100) { self.world.rng().between(2, 11) } else { 1 };
-            (0..together).for_each(|_| self.ask(node));
+            (0..together).for_each(|_| self.request_timestamp(node));
         }
         Ok(())
     }
 
-    pub(crate) fn ask(&mut self, node: NodeId) {
-        self.asked += 1;
-        self.world.command(node, Ask(WaiterId(self.asked)));
+    pub(crate) fn request_timestamp(&mut self, node: NodeId) {
+        self.request_count += 1;
+        self.world.command(node, RequestTimestamp(WaiterId(self.request_count)));
     }
 
     /// Runs the simulation until `end` and checks every response.
-    pub(crate) fn live_until(&mut self, end: Moment) -> Result<(), String> {
+    pub(crate) fn run_until(&mut self, end: SimTime) -> Result<(), String> {
         while self.world.step(end) {
-            let before = self.history.given();
-            while let Some(news) = self.world.news() {
-                self.hear(news).map_err(|e| format!("at {}: {e}", self.world.now()))?;
+            let before = self.history.issued();
+            while let Some(observation) = self.world.next_observation() {
+                self.observe(observation).map_err(|e| format!("at {}: {e}", self.world.now()))?;
             }
             // If any timestamp was issued in this step, at least one session completed.
-            self.sessions += usize::from(self.history.given() > before);
+            self.sessions += usize::from(self.history.issued() > before);
         }
         Ok(())
     }
 
-    fn hear(&mut self, news: News<Report>) -> Result<(), String> {
-        match news {
-            News::Report(node, Report::Asked(WaiterId(request))) => {
-                self.history.asked(request);
+    fn observe(&mut self, observation: Observation<Report>) -> Result<(), String> {
+        match observation {
+            Observation::Report(node, Report::Requested(WaiterId(request))) => {
+                self.history.record_request(request);
                 self.open.insert(request, (node, self.world.now()));
             }
-            News::Report(node, Report::Answered(WaiterId(request), answer)) => match answer {
-                Ok(timestamp) => self.given(node, request, timestamp)?,
+            Observation::Report(node, Report::Completed(WaiterId(request), result)) => match result {
+                Ok(timestamp) => self.issued(node, request, timestamp)?,
                 Err(_) => {
                     self.open.remove(&request);
                     self.failed += 1;
-                    self.history.failed(request).map_err(|e| e.to_string())?;
+                    self.history.record_failure(request).map_err(|e| e.to_string())?;
                 }
             },
-            News::Crashed(node) => {
+            Observation::Crashed(node) => {
                 let lost: Vec<u64> =
                     self.open.iter().filter(|(_, (at, _))| *at == node).map(|(request, _)| *request).collect();
                 for request in lost {
                     self.open.remove(&request);
-                    self.history.failed(request).map_err(|e| e.to_string())?;
+                    self.history.record_failure(request).map_err(|e| e.to_string())?;
                 }
             }
-            News::Started(_) => {}
+            Observation::Started(_) => {}
         }
         Ok(())
     }
 
-    fn given(&mut self, node: NodeId, request: u64, timestamp: Timestamp) -> Result<(), String> {
-        self.history.answered(request, timestamp).map_err(|e| e.to_string())?;
-        *self.given.entry(node).or_default() += 1;
+    fn issued(&mut self, node: NodeId, request: u64, timestamp: Timestamp) -> Result<(), String> {
+        self.history.record_response(request, timestamp).map_err(|e| e.to_string())?;
+        *self.issued.entry(node).or_default() += 1;
         if let Some((_, asked)) = self.open.remove(&request) {
-            self.waits.push(self.world.now() - asked);
+            self.latencies.push(self.world.now() - asked);
         }
         Ok(())
     }
@@ -124,19 +124,19 @@ impl<P: Process<Settings = Settings, Command = Ask, Report = Report>> Service<P>
     }
 
     /// Returns the number of timestamps issued at a node so far.
-    pub(crate) fn given_at(&self, node: NodeId) -> usize {
-        self.given.get(&node).copied().unwrap_or_default()
+    pub(crate) fn issued_at(&self, node: NodeId) -> usize {
+        self.issued.get(&node).copied().unwrap_or_default()
     }
 
     /// Returns the latencies of the successful requests.
-    pub(crate) fn waits(&self) -> &[Duration] {
-        &self.waits
+    pub(crate) fn latencies(&self) -> &[Duration] {
+        &self.latencies
     }
 
     pub(crate) fn total(&self) -> Total {
         Total {
             sessions: self.sessions,
-            timestamps: self.history.given(),
+            timestamps: self.history.issued(),
             failed: self.failed,
             counts: self.world.counts(),
             fingerprint: self.world.fingerprint(),
@@ -145,26 +145,30 @@ impl<P: Process<Settings = Settings, Command = Ask, Report = Report>> Service<P>
 }
 
 /// Runs one simulation with faults and settings generated from its seed.
-pub(crate) fn drawn<P>(run: Run) -> Result<Total, String>
+pub(crate) fn run_random<P>(run: Run) -> Result<Total, String>
 where
-    P: Process<Settings = Settings, Command = Ask, Report = Report>,
+    P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report>,
 {
-    let mut rng = Rng::new(run.seed ^ DRAWN);
-    let faults = Faults::drawn(&mut rng);
-    trouble::<P>(run, faults, settings(&mut rng))
+    let mut rng = Rng::new(run.seed ^ CONFIG_SEED_SALT);
+    let faults = Faults::random(&mut rng);
+    run_with_faults::<P>(run, faults, settings(&mut rng))
 }
 
 /// Runs one simulation with faults, then heals the cluster and checks that it recovers.
-pub(crate) fn trouble<P>(Run { seed, trace }: Run, faults: Faults, settings: Vec<Settings>) -> Result<Total, String>
+pub(crate) fn run_with_faults<P>(
+    Run { seed, trace }: Run,
+    faults: Faults,
+    settings: Vec<Settings>,
+) -> Result<Total, String>
 where
-    P: Process<Settings = Settings, Command = Ask, Report = Report>,
+    P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report>,
 {
     let mut service = Service::<P>::new(seed, faults, settings, trace);
-    service.ask_until(TROUBLED)?;
+    service.request_until(FAULTS_END)?;
 
     service.world.heal();
     let rested = service.world.now() + REST;
-    service.live_until(rested)?;
+    service.run_until(rested)?;
     let open: Vec<u64> = service.history.open().collect();
     if !open.is_empty() {
         return Err(format!("{open:?} have no response {REST:?} after healing"));
@@ -172,10 +176,10 @@ where
     // Request one timestamp at a time, because the lease may be one value, a server's queue one reply, and the timeout
     // shorter than a few syncs.
     for node in (0..u16::from(NODES)).map(NodeId) {
-        let given = service.given_at(node);
-        service.ask(node);
-        service.live_until(service.world.now() + Duration::from_secs(1))?;
-        if service.given_at(node) != given + 1 {
+        let given = service.issued_at(node);
+        service.request_timestamp(node);
+        service.run_until(service.world.now() + Duration::from_secs(1))?;
+        if service.issued_at(node) != given + 1 {
             return Err(format!("could not get a timestamp at {node} after healing"));
         }
     }
@@ -186,25 +190,25 @@ where
 pub(crate) fn default_settings() -> Settings {
     Settings {
         // The number is odd.
-        servers: Servers::new(SERVERS).expect("the server count is odd"),
+        servers: ServerCount::new(SERVERS).expect("the server count is odd"),
         server: None,
         client: client::Options::default(),
-        serving: server::Options::default(),
+        server_options: server::Options::default(),
     }
 }
 
 /// Returns random settings that provoke rare cases, such as exhausted leases and many waiters in one session.
 pub(crate) fn settings(rng: &mut Rng) -> Vec<Settings> {
-    let retry = Backoff { first: Duration::from_millis(20), most: Duration::from_millis(500) };
+    let retry = Backoff { initial_delay: Duration::from_millis(20), max_delay: Duration::from_millis(500) };
     let settings = Settings {
         client: client::Options {
             timeout: Duration::from_millis(rng.between(50, 5000)),
-            sessions: 1 + rng.below(4),
-            shared: NonZeroU16::MIN.saturating_add(rng.below(19) as u16),
+            max_sessions: 1 + rng.below(4),
+            max_waiters_per_session: NonZeroU16::MIN.saturating_add(rng.below(19) as u16),
             retry,
             ..client::Options::default()
         },
-        serving: server::Options { lease: 1 << rng.below(9), waiting: 1 + rng.below(49), retry },
+        server_options: server::Options { lease: 1 << rng.below(9), max_waiting: 1 + rng.below(49), retry },
         ..default_settings()
     };
     vec![settings; usize::from(NODES)]

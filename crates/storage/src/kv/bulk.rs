@@ -26,7 +26,7 @@ use std::thread;
 /// The number of deletes per batch when undoing a load.
 const UNDO_CHUNK: usize = 10_000;
 
-const NOTE: &[u8] = b"bulk:";
+const INTENT_PREFIX: &[u8] = b"bulk:";
 
 /// Returns true if a part's write map should be ingested as SSTables.
 pub(crate) fn is_large_part(shared: &Shared, part: &Part) -> bool {
@@ -39,12 +39,12 @@ pub(crate) fn is_large(shared: &Shared, writes: &WriteSet) -> bool {
 }
 
 /// The parts of a commit round that are ingested as SSTables.
-pub(crate) struct Large<'a> {
+pub(crate) struct BulkParts<'a> {
     /// The parts with large write maps.
     parts: Vec<(u64, &'a Part)>,
     /// The parts with loads.
     loads: Vec<(u64, &'a Part)>,
-    notes: Vec<Vec<u8>>,
+    intent_keys: Vec<Vec<u8>>,
 }
 
 /// Collects the bulk parts of a commit round and adds their intent records to `batch`.
@@ -52,17 +52,17 @@ pub(crate) fn begin<'a>(
     shared: &Shared,
     round: impl Iterator<Item = (u64, &'a WriteSet)>,
     batch: &mut OwnedWriteBatch,
-) -> Large<'a> {
-    let mut large = Large { parts: Vec::new(), loads: Vec::new(), notes: Vec::new() };
+) -> BulkParts<'a> {
+    let mut large = BulkParts { parts: Vec::new(), loads: Vec::new(), intent_keys: Vec::new() };
     for (timestamp, writes) in round {
         for part in writes.parts() {
             let map = part.map.first_key().zip(part.map.last_key()).filter(|_| is_large_part(shared, part));
             let bounds = part.load.bounds().chain(map).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
             let Some((first, last)) = bounds else { continue };
-            let key = [NOTE, &timestamp.to_be_bytes(), part.space.name.as_bytes()].concat();
+            let key = [INTENT_PREFIX, &timestamp.to_be_bytes(), part.space.name.as_bytes()].concat();
             let first_length = (first.len() as u16).to_le_bytes();
             batch.insert(&shared.own, key.clone(), [&first_length, first, last].concat());
-            large.notes.push(key);
+            large.intent_keys.push(key);
             large.parts.extend(map.map(|_| (timestamp, part)));
             large.loads.extend((!part.load.is_empty()).then_some((timestamp, part)));
         }
@@ -71,7 +71,7 @@ pub(crate) fn begin<'a>(
 }
 
 /// Writes the SSTables on `threads` threads. Each unit of work is one load or one key range of a write map.
-pub(crate) fn ingest(large: &Large<'_>, threads: usize) -> fjall::Result<()> {
+pub(crate) fn ingest(large: &BulkParts<'_>, threads: usize) -> fjall::Result<()> {
     let ranges = threads.div_ceil(large.parts.len().max(1));
     let tables = large
         .parts
@@ -90,10 +90,13 @@ pub(crate) fn ingest(large: &Large<'_>, threads: usize) -> fjall::Result<()> {
             }
             Ok(())
         };
-        let others: Vec<_> = (1..threads).map(|_| scope.spawn(work)).collect();
+        let workers: Vec<_> = (1..threads).map(|_| scope.spawn(work)).collect();
         let own = work();
         // Propagate a worker's panic so that it is handled like a panic in the committer.
-        others.into_iter().map(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic))).fold(own, Result::and)
+        workers
+            .into_iter()
+            .map(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic)))
+            .fold(own, Result::and)
     })
 }
 
@@ -114,16 +117,16 @@ fn write_table<B: AsRef<[u8]> + Into<Slice>>(
 }
 
 /// Adds the removal of the intent records to the batch that commits the round.
-pub(crate) fn end(shared: &Shared, large: &Large<'_>, batch: &mut OwnedWriteBatch) {
-    for note in &large.notes {
-        batch.remove(&shared.own, note.clone());
+pub(crate) fn end(shared: &Shared, large: &BulkParts<'_>, batch: &mut OwnedWriteBatch) {
+    for intent in &large.intent_keys {
+        batch.remove(&shared.own, intent.clone());
     }
 }
 
 /// Undoes the loads that were interrupted by a crash.
 pub(crate) fn recover(db: &Database, own: &Keyspace) -> fjall::Result<()> {
-    let notes = own.prefix(NOTE).map(fjall::Guard::into_inner).collect::<fjall::Result<Vec<_>>>()?;
-    for (key, value) in notes {
+    let intents = own.prefix(INTENT_PREFIX).map(fjall::Guard::into_inner).collect::<fjall::Result<Vec<_>>>()?;
+    for (key, value) in intents {
         if let Some((timestamp, name, first, last)) = parse(&key, &value) {
             tracing::warn!(site = name, "undoing a load that was interrupted by a crash");
             let keyspace = db.keyspace(&keyspace_name(name), KeyspaceCreateOptions::default)?;
@@ -137,7 +140,7 @@ pub(crate) fn recover(db: &Database, own: &Keyspace) -> fjall::Result<()> {
 }
 
 fn parse<'a>(key: &'a [u8], value: &'a [u8]) -> Option<(u64, &'a str, &'a [u8], &'a [u8])> {
-    let (timestamp, name) = key.get(NOTE.len()..)?.split_at_checked(8)?;
+    let (timestamp, name) = key.get(INTENT_PREFIX.len()..)?.split_at_checked(8)?;
     let (length, keys) = value.split_at_checked(2)?;
     let (first, last) = keys.split_at_checked(usize::from(u16::from_le_bytes(length.try_into().ok()?)))?;
     Some((u64::from_be_bytes(timestamp.try_into().ok()?), std::str::from_utf8(name).ok()?, first, last))
@@ -147,10 +150,11 @@ fn undo(db: &Database, keyspace: &Keyspace, timestamp: u64, first: &[u8], last: 
     if first > last {
         return Ok(());
     }
-    let mut doomed: Vec<Slice> = Vec::new();
-    let remove = |doomed: &mut Vec<Slice>| -> fjall::Result<()> {
-        let mut batch = OwnedWriteBatch::with_capacity(db.clone(), doomed.len()).durability(Some(PersistMode::SyncAll));
-        for key in doomed.drain(..) {
+    let mut to_delete: Vec<Slice> = Vec::new();
+    let remove = |to_delete: &mut Vec<Slice>| -> fjall::Result<()> {
+        let mut batch =
+            OwnedWriteBatch::with_capacity(db.clone(), to_delete.len()).durability(Some(PersistMode::SyncAll));
+        for key in to_delete.drain(..) {
             batch.remove(keyspace, key);
         }
         batch.commit()
@@ -158,11 +162,11 @@ fn undo(db: &Database, keyspace: &Keyspace, timestamp: u64, first: &[u8], last: 
     for entry in keyspace.range(first..=last) {
         let (key, value) = entry.into_inner()?;
         if value.get(..8) == Some(&timestamp.to_le_bytes()) {
-            doomed.push(key);
+            to_delete.push(key);
         }
-        if doomed.len() >= UNDO_CHUNK {
-            remove(&mut doomed)?;
+        if to_delete.len() >= UNDO_CHUNK {
+            remove(&mut to_delete)?;
         }
     }
-    remove(&mut doomed)
+    remove(&mut to_delete)
 }

@@ -18,12 +18,12 @@
 
 use super::bulk;
 use super::error::{panic_text, tree_error};
-use super::locks::{coordinator_changed, is_over};
-use super::prepared::{Listed, Prepared, PreparedSet};
+use super::locks::{coordinator_changed, is_superseded};
+use super::prepared::{Prepared, PreparedSet, PreparedSummary};
 use super::reads::{History, serialization_failure};
 use super::record;
 use super::request::{Request, Task, shutdown};
-use super::stamped::completed;
+use super::stamped::finalize_key;
 use super::store::{CLOCK_KEY, EPOCH_KEY, Published, Shared, size_prefix};
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::{Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
@@ -34,7 +34,7 @@ use std::sync::atomic::{Ordering, fence};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The range of timestamps that one lease covers, in microseconds.
-const LEASE: u64 = 1_000_000;
+const CLOCK_LEASE_MICROS: u64 = 1_000_000;
 
 /// The maximum number of transactions in one round.
 const MAX_GROUP: usize = 1024;
@@ -49,13 +49,13 @@ const MAX_SEALED: usize = 2;
 const MAX_L0: usize = 40;
 
 /// The interval between checks of free disk space.
-const SPACE_INTERVAL: Duration = Duration::from_millis(200);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The initial write amplification of a commit: each byte is written to the journal and to an SSTable.
-const COPIES: u64 = 2;
+const WRITE_AMPLIFICATION: u64 = 2;
 
 /// Essential commits, on which other transactions depend, may use the disk reserve down to this fraction of it (1/4).
-const LAST: u64 = 4;
+const ESSENTIAL_RESERVE_DIVISOR: u64 = 4;
 
 /// The requests that are committed together.
 struct Round {
@@ -77,7 +77,7 @@ pub(crate) struct Committer {
     history: History,
     prepared: PreparedSet,
     /// The time of the oldest commit that has not been synced.
-    undurable: Option<Instant>,
+    unsynced_since: Option<Instant>,
     space_checked: Option<Instant>,
     /// The free disk space in bytes at the last check.
     space_left: u64,
@@ -93,7 +93,7 @@ impl Committer {
             epoch,
             history: History::default(),
             prepared: PreparedSet::default(),
-            undurable: None,
+            unsynced_since: None,
             space_checked: None,
             space_left: u64::MAX,
             scratch: Vec::new(),
@@ -128,13 +128,13 @@ impl Committer {
             if let Err(payload) = outcome {
                 // The panic dropped the round's requests, so their clients get an indeterminate error.
                 let text = panic_text(payload.as_ref());
-                refuse(shared, Error::internal(format!("the committer failed: {text}")));
+                reject_writes(shared, Error::internal(format!("the committer failed: {text}")));
             }
         }
-        if shared.refused.get().is_none() {
+        if shared.write_error.get().is_none() {
             self.save(shared);
         }
-        refuse(shared, shutdown());
+        reject_writes(shared, shutdown());
     }
 
     /// Waits for the next group of requests. An empty group means that a sync is due, and `None` means that the store
@@ -145,7 +145,7 @@ impl Committer {
             if queue.closing {
                 return None;
             }
-            match self.undurable {
+            match self.unsynced_since {
                 Some(since) => {
                     let due = since + shared.options.sync_interval;
                     if shared.wake.wait_until(&mut queue, due).timed_out() && queue.waiting.is_empty() {
@@ -178,12 +178,12 @@ impl Committer {
     }
 
     fn round(&mut self, shared: &Shared, group: Vec<Request>) {
-        self.look_at_disk(shared);
+        self.refresh_free_space(shared);
         let mut round = Round { accepted: Vec::with_capacity(group.len()), prepared: vec![], ended: vec![] };
         for mut request in group {
             match self.accept(shared, &mut round, &mut request) {
                 Ok(()) => round.accepted.push((self.tick(), request)),
-                Err(error) => request.answer(Err(error)),
+                Err(error) => request.respond(Err(error)),
             }
         }
         if round.accepted.is_empty() {
@@ -199,38 +199,38 @@ impl Committer {
             shared.sizes.apply(request.writes.deltas(), *timestamp);
         }
         shared.published.store(Arc::new(Published { timestamp: self.clock, snapshot: shared.db.snapshot() }));
-        self.list(shared, &round);
+        self.update_prepared_list(shared, &round);
         if new_epoch {
             shared.locks.admit(self.epoch, &self.prepared.owners());
         }
         // Pairs with the fence in `Txn::new`. Either that transaction's snapshot includes this round, or the
         // transaction is counted here.
         fence(Ordering::SeqCst);
-        let remember = shared.serializable.load(Ordering::SeqCst) > 0;
-        if !remember {
+        let record_history = shared.serializable.load(Ordering::SeqCst) > 0;
+        if !record_history {
             self.history.clear(self.clock);
         }
         for (timestamp, request) in round.accepted {
-            if remember {
+            if record_history {
                 self.history.record(timestamp, &request.writes);
             }
-            request.answer(Ok(timestamp));
+            request.respond(Ok(timestamp));
         }
     }
 
     /// Validates a request and orders it after those already in the round.
     fn accept(&mut self, shared: &Shared, round: &mut Round, request: &mut Request) -> Result<()> {
         let epoch = request.locks.epoch();
-        if is_over(epoch, self.epoch) {
+        if is_superseded(epoch, self.epoch) {
             return Err(coordinator_changed(epoch, self.epoch));
         }
-        self.check_room(shared, request)?;
+        self.check_disk_space(shared, request)?;
         match &request.task {
             Task::Commit => self.validate(round, request)?,
             Task::Prepare(name) => {
                 self.validate(round, request)?;
                 let reads = request.reads.take().map(|(_, reads)| reads);
-                if reads.as_ref().is_some_and(|reads| self.prepared.change(reads)) {
+                if reads.as_ref().is_some_and(|reads| self.prepared.conflicts_with_reads(reads)) {
                     return Err(serialization_failure());
                 }
                 let writes = std::mem::take(&mut request.writes);
@@ -259,7 +259,7 @@ impl Committer {
 
     /// Checks that committing a transaction now preserves serializability.
     fn validate(&self, round: &Round, request: &Request) -> Result<()> {
-        if self.prepared.have_read(&request.writes) {
+        if self.prepared.conflicts_with_writes(&request.writes) {
             return Err(serialization_failure());
         }
         let Some((snapshot, reads)) = &request.reads else { return Ok(()) };
@@ -269,8 +269,8 @@ impl Committer {
         self.history.validate(*snapshot, reads)
     }
 
-    fn look_at_disk(&mut self, shared: &Shared) {
-        if self.space_checked.is_none_or(|at| at.elapsed() > SPACE_INTERVAL) {
+    fn refresh_free_space(&mut self, shared: &Shared) {
+        if self.space_checked.is_none_or(|at| at.elapsed() > DISK_CHECK_INTERVAL) {
             // If the file system does not report free space, assume that there is enough.
             self.space_left = fs4::available_space(&shared.dir).unwrap_or(u64::MAX);
             self.space_checked = Some(Instant::now());
@@ -279,17 +279,17 @@ impl Committer {
 
     /// Checks that there is enough disk space for a request, in addition to the space reserved for committing all
     /// prepared transactions.
-    fn check_room(&self, shared: &Shared, request: &Request) -> Result<()> {
-        let reserve = shared.options.disk_reserve / if request.uses_reserve { LAST } else { 1 };
-        let kept = reserve.saturating_add(COPIES * self.prepared.size());
+    fn check_disk_space(&self, shared: &Shared, request: &Request) -> Result<()> {
+        let reserve = shared.options.disk_reserve / if request.uses_reserve { ESSENTIAL_RESERVE_DIVISOR } else { 1 };
+        let reserved = reserve.saturating_add(WRITE_AMPLIFICATION * self.prepared.size());
         let needed = match &request.task {
-            Task::Commit => kept.saturating_add(COPIES * request.writes.spilled()),
+            Task::Commit => reserved.saturating_add(WRITE_AMPLIFICATION * request.writes.spilled()),
             // Space for both the prepare record and the later commit.
-            Task::Prepare(_) => {
-                kept.saturating_add(2 * COPIES * (request.writes.bytes() as u64 + request.writes.spilled()))
-            }
+            Task::Prepare(_) => reserved
+                .saturating_add(2 * WRITE_AMPLIFICATION * (request.writes.bytes() as u64 + request.writes.spilled())),
             Task::Finish { name, commit: true } => {
-                COPIES * self.prepared.get(name).map_or(0, |prepared| prepared.bytes as u64 + prepared.writes.spilled())
+                WRITE_AMPLIFICATION
+                    * self.prepared.get(name).map_or(0, |prepared| prepared.bytes as u64 + prepared.writes.spilled())
             }
             Task::Finish { commit: false, .. } | Task::Admit => 0,
         };
@@ -304,7 +304,7 @@ impl Committer {
     }
 
     /// Updates the shared list of prepared transactions.
-    fn list(&self, shared: &Shared, round: &Round) {
+    fn update_prepared_list(&self, shared: &Shared, round: &Round) {
         if round.prepared.is_empty() && round.ended.is_empty() {
             return;
         }
@@ -312,7 +312,7 @@ impl Committer {
         for (name, _) in &round.ended {
             listed.remove(name);
         }
-        let of = |name: &Arc<str>| Some((name.clone(), Listed::of(self.prepared.get(name)?)));
+        let of = |name: &Arc<str>| Some((name.clone(), PreparedSummary::of(self.prepared.get(name)?)));
         listed.extend(round.prepared.iter().filter_map(of));
     }
 
@@ -331,9 +331,9 @@ impl Committer {
         // itself.
         batch.commit().map_err(|error| (matches!(error, fjall::Error::Poisoned), error))?;
         if durable {
-            self.undurable = None;
+            self.unsynced_since = None;
         } else {
-            self.undurable.get_or_insert_with(Instant::now);
+            self.unsynced_since.get_or_insert_with(Instant::now);
         }
         Ok(())
     }
@@ -368,11 +368,14 @@ impl Committer {
     /// Ingests the bulk parts of a round as SSTables and returns the batch that commits the round. After an error the
     /// round is not committed, and recovery removes what was written.
     fn write_large(&mut self, shared: &Shared, accepted: &[(u64, Request)]) -> fjall::Result<OwnedWriteBatch> {
-        let mut note = OwnedWriteBatch::with_capacity(shared.db.clone(), 2).durability(Some(PersistMode::SyncAll));
-        let large =
-            bulk::begin(shared, accepted.iter().map(|(timestamp, request)| (*timestamp, &request.writes)), &mut note);
-        self.renew_lease(shared, &mut note);
-        note.commit()?;
+        let mut intents = OwnedWriteBatch::with_capacity(shared.db.clone(), 2).durability(Some(PersistMode::SyncAll));
+        let large = bulk::begin(
+            shared,
+            accepted.iter().map(|(timestamp, request)| (*timestamp, &request.writes)),
+            &mut intents,
+        );
+        self.renew_lease(shared, &mut intents);
+        intents.commit()?;
         bulk::ingest(&large, shared.options.workers)?;
         let mut batch = self.batch(shared, accepted, true);
         bulk::end(shared, &large, &mut batch);
@@ -399,7 +402,7 @@ impl Committer {
                     match payload {
                         Some(payload) => {
                             let value = stamped(*timestamp, payload, &mut self.scratch);
-                            batch.insert(&part.space.keyspace, &*completed(key, *timestamp), value);
+                            batch.insert(&part.space.keyspace, &*finalize_key(key, *timestamp), value);
                         }
                         None => batch.remove(&part.space.keyspace, key),
                     }
@@ -412,13 +415,13 @@ impl Committer {
 
     fn renew_lease(&mut self, shared: &Shared, batch: &mut OwnedWriteBatch) {
         if self.clock >= self.lease {
-            self.lease = self.clock + LEASE;
-            self.records(shared, batch, self.lease);
+            self.lease = self.clock + CLOCK_LEASE_MICROS;
+            self.add_metadata(shared, batch, self.lease);
         }
     }
 
     /// Adds the store's metadata to a batch: the clock lease and the changed fragment sizes.
-    fn records(&self, shared: &Shared, batch: &mut OwnedWriteBatch, lease: u64) {
+    fn add_metadata(&self, shared: &Shared, batch: &mut OwnedWriteBatch, lease: u64) {
         batch.insert(&shared.own, CLOCK_KEY, Slice::new(&lease.to_le_bytes()));
         let dirty = shared.sizes.take_dirty();
         if dirty.is_empty() {
@@ -436,12 +439,12 @@ impl Committer {
 
     /// Syncs the journal, which makes asynchronous commits durable.
     fn sync(&mut self, shared: &Shared) {
-        self.undurable = None;
-        if shared.refused.get().is_some() {
+        self.unsynced_since = None;
+        if shared.write_error.get().is_some() {
             return;
         }
         if let Err(error) = shared.db.persist(PersistMode::SyncAll) {
-            refuse(shared, tree_error("syncing the journal in", &shared.dir, &error));
+            reject_writes(shared, tree_error("syncing the journal in", &shared.dir, &error));
         }
     }
 
@@ -449,9 +452,9 @@ impl Committer {
     /// lease.
     fn save(&mut self, shared: &Shared) {
         let mut batch = OwnedWriteBatch::with_capacity(shared.db.clone(), 8).durability(Some(PersistMode::SyncAll));
-        self.records(shared, &mut batch, self.clock);
+        self.add_metadata(shared, &mut batch, self.clock);
         if let Err(error) = batch.commit() {
-            refuse(shared, tree_error("closing", &shared.dir, &error));
+            reject_writes(shared, tree_error("closing", &shared.dir, &error));
         }
     }
 }
@@ -477,13 +480,13 @@ pub(crate) fn stamped(timestamp: u64, payload: &[u8], scratch: &mut Vec<u8>) -> 
 }
 
 /// Rejects all further writes and fails the waiting requests.
-fn refuse(shared: &Shared, error: Error) {
+fn reject_writes(shared: &Shared, error: Error) {
     if error.kind() != ErrorKind::AdminShutdown {
         tracing::error!(%error, "store no longer accepts writes");
     }
-    let error = shared.refused.get_or_init(|| error).clone();
+    let error = shared.write_error.get_or_init(|| error).clone();
     let waiting = std::mem::take(&mut shared.queue.lock().waiting);
-    waiting.into_iter().for_each(|request| request.answer(Err(error.clone())));
+    waiting.into_iter().for_each(|request| request.respond(Err(error.clone())));
 }
 
 /// Fails the requests of a round whose write failed. `untouched` means that the round is certainly not committed.
@@ -499,10 +502,10 @@ fn fail(shared: &Shared, round: Vec<(u64, Request)>, untouched: bool, error: &fj
         .hint("Restart Atoll, then check whether the changes were committed.")
         .indeterminate()
     };
-    refuse(
+    reject_writes(
         shared,
         Error::new(cause.kind(), format!("writes are disabled after an earlier write failure: {}", cause.message()))
             .hint("Fix the cause and restart Atoll. Reads are not affected."),
     );
-    round.into_iter().for_each(|(_, request)| request.answer(Err(answer.clone())));
+    round.into_iter().for_each(|(_, request)| request.respond(Err(answer.clone())));
 }

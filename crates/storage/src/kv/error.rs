@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 
 /// The free space in bytes below which a volume is considered full when the tree reports a failure without a cause.
-const ALMOST_NOTHING: u64 = 8 * 1024 * 1024;
+const DISK_FULL_THRESHOLD: u64 = 8 * 1024 * 1024;
 
 /// Converts an I/O error on `path`. `doing` describes the operation, such as "reading".
 pub(crate) fn io_error(doing: &str, path: &Path, error: &io::Error) -> Error {
@@ -30,7 +30,7 @@ pub(crate) fn tree_error(doing: &str, path: &Path, error: &fjall::Error) -> Erro
         ),
         // A worker thread of the tree died and logged the cause. Check for the most likely one, a full disk.
         fjall::Error::Poisoned => match fs4::available_space(path) {
-            Ok(free) if free < ALMOST_NOTHING => {
+            Ok(free) if free < DISK_FULL_THRESHOLD => {
                 Error::new(ErrorKind::DiskFull, format!("{doing} {}: no space left on the device", path.display()))
             }
             _ => Error::new(

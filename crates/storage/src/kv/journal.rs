@@ -49,11 +49,11 @@ pub(crate) fn check(dir: &Path) -> Result<()> {
     let newest = journals.len().saturating_sub(1);
     for (n, (_, path)) in journals.iter().enumerate() {
         let journal = fs::read(path).map_err(|e| io_error("reading", path, &e))?;
-        match end(&journal) {
+        match classify_tail(&journal) {
             End::Clean => {}
             End::Torn(at) if n == newest => {
                 tracing::warn!(journal = %path.display(), at, "truncating incomplete journal tail left by a crash");
-                cut(path, at).map_err(|e| io_error("writing", path, &e))?;
+                truncate(path, at).map_err(|e| io_error("writing", path, &e))?;
             }
             End::Torn(at) | End::Damaged(at) => {
                 return Err(Error::new(
@@ -67,7 +67,7 @@ pub(crate) fn check(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn cut(path: &Path, at: usize) -> io::Result<()> {
+fn truncate(path: &Path, at: usize) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     file.set_len(at as u64)?;
     file.sync_all()
@@ -84,7 +84,7 @@ enum End {
     Damaged(usize),
 }
 
-fn end(journal: &[u8]) -> End {
+fn classify_tail(journal: &[u8]) -> End {
     let (mut good, mut last) = (0, None);
     while let Some(batch) = Batch::at(&journal[good..]) {
         good += batch.size;
@@ -180,27 +180,27 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_wrong_with_the_last_batch_is_a_torn_end() {
+    fn any_damage_to_last_batch_is_a_torn_tail() {
         let (first, last) = (batch(1, b"first"), batch(2, &noise(10 * PAGE)));
         let whole = [first.clone(), last.clone()].concat();
-        assert_eq!(end(&whole), End::Clean);
-        assert_eq!(end(&[whole.clone(), vec![0; 100]].concat()), End::Clean, "unused space");
+        assert_eq!(classify_tail(&whole), End::Clean);
+        assert_eq!(classify_tail(&[whole.clone(), vec![0; 100]].concat()), End::Clean, "unused space");
         for at in (1..last.len()).step_by(61) {
-            assert_eq!(end(&whole[..first.len() + at]), End::Torn(first.len()), "cut after {at} bytes");
+            assert_eq!(classify_tail(&whole[..first.len() + at]), End::Torn(first.len()), "cut after {at} bytes");
         }
         for page in (0..whole.len()).step_by(PAGE) {
             let mut torn = whole.clone();
             let from = page.max(first.len());
             torn[from..(page + PAGE).min(whole.len())].fill(0);
-            assert_eq!(end(&torn), End::Torn(first.len()), "the page at {page} was never written");
+            assert_eq!(classify_tail(&torn), End::Torn(first.len()), "the page at {page} was never written");
             let mut garbled = whole.clone();
             garbled[from] ^= 0x40;
-            assert_eq!(end(&garbled), End::Torn(first.len()), "byte {from} was corrupted");
+            assert_eq!(classify_tail(&garbled), End::Torn(first.len()), "byte {from} was corrupted");
         }
     }
 
     #[test]
-    fn damage_before_complete_batches_is_told() {
+    fn detects_damage_before_complete_batches() {
         let batches: Vec<Vec<u8>> = (1..=3).map(|n| batch(n, &noise(100 * n as usize))).collect();
         let whole = batches.concat();
         // The checksum covers a batch's contents but not its sequence number.
@@ -209,18 +209,18 @@ mod tests {
             let mut damaged = whole.clone();
             damaged[at] ^= 0x40;
             let begins = if at < batches[0].len() { 0 } else { batches[0].len() };
-            assert_eq!(end(&damaged), End::Damaged(begins), "byte {at}");
+            assert_eq!(classify_tail(&damaged), End::Damaged(begins), "byte {at}");
         }
         let mut zeroed = [batch(1, b"first"), batch(2, &noise(3 * PAGE)), batch(3, b"third")].concat();
         zeroed[PAGE..2 * PAGE].fill(0);
-        assert_eq!(end(&zeroed), End::Damaged(batch(1, b"first").len()), "a page of zeros");
+        assert_eq!(classify_tail(&zeroed), End::Damaged(batch(1, b"first").len()), "a page of zeros");
     }
 
     #[test]
-    fn a_journal_stored_as_a_value_is_no_commit() {
+    fn journal_data_inside_a_value_is_not_a_commit() {
         let stored = [batch(1, b"once"), batch(2, b"twice")].concat();
         let journal = [batch(8, b"first"), batch(9, &stored)].concat();
-        assert_eq!(end(&journal), End::Clean);
-        assert_eq!(end(&journal[..journal.len() - 1]), End::Torn(batch(8, b"first").len()));
+        assert_eq!(classify_tail(&journal), End::Clean);
+        assert_eq!(classify_tail(&journal[..journal.len() - 1]), End::Torn(batch(8, b"first").len()));
     }
 }

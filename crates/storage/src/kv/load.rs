@@ -126,7 +126,7 @@ impl Load {
             },
         };
         let sources: Vec<_> = self.layers.iter().cloned().chain([Layer::Memory(over)]).map(source).collect();
-        Merge { taken: (0..sources.len()).collect(), sources, heads: Vec::new(), reverse }
+        Merge { needs_advance: (0..sources.len()).collect(), sources, heads: Vec::new(), reverse }
     }
 }
 
@@ -163,7 +163,7 @@ pub(crate) struct Merge {
     /// The next write of each source with the source's index, sorted so that the next one to return is last.
     heads: Vec<(Write, usize)>,
     /// The sources whose next write must be read.
-    taken: Vec<usize>,
+    needs_advance: Vec<usize>,
     reverse: bool,
 }
 
@@ -171,7 +171,7 @@ impl Iterator for Merge {
     type Item = io::Result<Write>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        while let Some(source) = self.taken.pop() {
+        while let Some(source) = self.needs_advance.pop() {
             let write = match self.sources[source].next(self.reverse) {
                 Ok(Some(write)) => write,
                 Ok(None) => continue,
@@ -184,9 +184,9 @@ impl Iterator for Merge {
             self.heads.insert(self.heads.partition_point(comes_later), (write, source));
         }
         let (write, source) = self.heads.pop()?;
-        self.taken.push(source);
+        self.needs_advance.push(source);
         while let Some((_, hidden)) = self.heads.pop_if(|((key, _), _)| *key == write.0) {
-            self.taken.push(hidden);
+            self.needs_advance.push(hidden);
         }
         Some(Ok(write))
     }

@@ -32,7 +32,7 @@ use atoll_model::{Error, ErrorKind, Result};
 use fjall::Slice;
 use parking_lot::{Mutex, RwLock};
 use queue::{Queue, Waiter};
-use ranges::{ENDS, Ranges};
+use ranges::{OWNER_SPACE, Ranges};
 use std::collections::hash_map::{Entry, HashMap, RandomState};
 use std::collections::{BTreeSet, HashSet};
 use std::hash::BuildHasher;
@@ -77,11 +77,11 @@ struct LockKey {
 }
 
 /// The epoch of local transactions that run under no coordinator. It never expires.
-const OWN: u64 = 0;
+const LOCAL_EPOCH: u64 = 0;
 
 /// Returns true if `epoch` has been superseded by `newest`.
-pub(crate) fn is_over(epoch: u64, newest: u64) -> bool {
-    epoch != OWN && epoch < newest
+pub(crate) fn is_superseded(epoch: u64, newest: u64) -> bool {
+    epoch != LOCAL_EPOCH && epoch < newest
 }
 
 /// The identity of a lock-holding transaction.
@@ -120,18 +120,18 @@ impl Implicit {
         self.runs.get(&space)?.iter().find(|run| run.contains(key))
     }
 
-    fn release(&mut self, whose: impl Fn(Holder) -> bool) {
-        self.runs.values_mut().for_each(|runs| runs.retain(|run| !whose(run.owner)));
+    fn release(&mut self, matches_owner: impl Fn(Holder) -> bool) {
+        self.runs.values_mut().for_each(|runs| runs.retain(|run| !matches_owner(run.owner)));
         self.runs.retain(|_, runs| !runs.is_empty());
-        self.ranges.release(whose);
+        self.ranges.release(matches_owner);
     }
 }
 
 /// The result of a lock request.
-enum Asked<'a> {
+enum LockRequestResult<'a> {
     Granted,
     /// Another transaction holds the lock, and the caller does not want to wait.
-    Refused,
+    WouldBlock,
     Queued(oneshot::Receiver<()>, WaitGuard<'a>),
     /// The key is within a locked range of this owner.
     Covered(Holder),
@@ -170,7 +170,7 @@ impl LockTable {
             holder: Holder { id: self.counter.fetch_add(1, Ordering::Relaxed), epoch },
             held: Arc::default(),
             run_bytes: AtomicUsize::new(0),
-            asked: Mutex::default(),
+            request_counts: Mutex::default(),
             escalated: AtomicBool::new(false),
             sealed: AtomicBool::new(false),
         }
@@ -185,13 +185,13 @@ impl LockTable {
     pub(crate) fn admit(&self, epoch: u64, prepared: &HashSet<u64>) {
         let mut implicit = self.implicit.write();
         self.epoch.store(epoch, Ordering::Relaxed);
-        let over = |owner: Holder| is_over(owner.epoch, epoch) && !prepared.contains(&owner.id);
-        implicit.release(over);
+        let is_fenced = |owner: Holder| is_superseded(owner.epoch, epoch) && !prepared.contains(&owner.id);
+        implicit.release(is_fenced);
         for shard in &self.shards {
             shard.lock().retain(|_, queue| {
                 // Dropping a waiter's sender wakes it with an error.
-                queue.waiters.retain(|waiter| !over(waiter.owner));
-                queue.release(over);
+                queue.waiters.retain(|waiter| !is_fenced(waiter.owner));
+                queue.release(is_fenced);
                 queue.grant();
                 !queue.is_idle()
             });
@@ -273,7 +273,7 @@ pub(crate) struct LockOwner {
     /// True if further locks are recorded as ranges.
     escalated: AtomicBool,
     /// The number of locks requested in each lock space since escalation.
-    asked: Mutex<HashMap<u64, usize>>,
+    request_counts: Mutex<HashMap<u64, usize>>,
     /// True if no more locks may be acquired, because the lock set is written to a prepare record.
     sealed: AtomicBool,
 }
@@ -311,14 +311,18 @@ impl LockOwner {
             return Ok(true);
         }
         loop {
-            let end = match self.ask(space, key, mode, wait)? {
-                Asked::Granted => return Ok(true),
-                Asked::Refused => return Ok(false),
-                Asked::Queued(granted, guard) => return self.wait(granted, guard, wait).await.map(|()| true),
-                Asked::Covered(_) if wait == LockWait::Never => return Ok(false),
-                Asked::Covered(owner) => self.ask(ENDS, &owner.id.to_be_bytes(), LockMode::Shared, wait)?,
+            let end = match self.request_lock(space, key, mode, wait)? {
+                LockRequestResult::Granted => return Ok(true),
+                LockRequestResult::WouldBlock => return Ok(false),
+                LockRequestResult::Queued(granted, guard) => {
+                    return self.wait(granted, guard, wait).await.map(|()| true);
+                }
+                LockRequestResult::Covered(_) if wait == LockWait::Never => return Ok(false),
+                LockRequestResult::Covered(owner) => {
+                    self.request_lock(OWNER_SPACE, &owner.id.to_be_bytes(), LockMode::Shared, wait)?
+                }
             };
-            if let Asked::Queued(granted, guard) = end {
+            if let LockRequestResult::Queued(granted, guard) = end {
                 self.wait(granted, guard, wait).await?;
             }
         }
@@ -327,9 +331,10 @@ impl LockOwner {
     /// Counts `keys` more locks in `space` and returns true if they should be recorded as a range. A few rows of
     /// another table do not justify blocking all keys between them.
     fn uses_range(&self, space: u64, keys: usize) -> bool {
-        const FEW: usize = 1000;
+        const RANGE_THRESHOLD: usize = 1000;
         self.escalated.load(Ordering::Relaxed)
-            && *self.asked.lock().entry(space).and_modify(|asked| *asked += keys).or_insert(keys) > FEW
+            && *self.request_counts.lock().entry(space).and_modify(|requested| *requested += keys).or_insert(keys)
+                > RANGE_THRESHOLD
     }
 
     /// Acquires a lock by extending a range, provided that no other transaction holds or awaits the key.
@@ -339,7 +344,7 @@ impl LockOwner {
         let entry = LockKey { space, key: Slice::new(key) };
         let mut others = implicit.runs.get(&space).into_iter().flatten().filter(|run| run.owner != self.holder);
         let is_free = !others.any(|run| run.contains(key))
-            && implicit.ranges.obstacle(self.holder, space, key, mode).is_none()
+            && implicit.ranges.conflicting_owner(self.holder, space, key, mode).is_none()
             && !self.table.shard(&entry).lock().contains_key(&entry);
         if is_free {
             implicit.ranges.extend(self.holder, space, key, mode);
@@ -347,13 +352,13 @@ impl LockOwner {
         Ok(is_free)
     }
 
-    fn ask(&self, space: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<Asked<'_>> {
+    fn request_lock(&self, space: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<LockRequestResult<'_>> {
         let key = LockKey { space, key: Slice::new(key) };
         let implicit = self.table.implicit.read();
         self.check()?;
         if let Some(run) = implicit.run_with(space, &key.key) {
             if run.owner == self.holder {
-                return Ok(Asked::Granted);
+                return Ok(LockRequestResult::Granted);
             }
             self.table.make_explicit(run, &key);
         }
@@ -361,10 +366,10 @@ impl LockOwner {
         let entry = shard.entry(key.clone());
         let held = if let Entry::Occupied(queue) = &entry { queue.get().mode(self.holder) } else { None };
         if held.is_some_and(|m| m >= mode) {
-            return Ok(Asked::Granted);
+            return Ok(LockRequestResult::Granted);
         }
-        if let Some(owner) = implicit.ranges.obstacle(self.holder, space, &key.key, mode) {
-            return Ok(Asked::Covered(owner));
+        if let Some(owner) = implicit.ranges.conflicting_owner(self.holder, space, &key.key, mode) {
+            return Ok(LockRequestResult::Covered(owner));
         }
         let queue = entry.or_default();
         if queue.compatible(self.holder, mode) && (held.is_some() || queue.waiters.is_empty()) {
@@ -372,10 +377,10 @@ impl LockOwner {
             if held.is_none() {
                 self.held.lock().push(key);
             }
-            return Ok(Asked::Granted);
+            return Ok(LockRequestResult::Granted);
         }
         if wait == LockWait::Never {
-            return Ok(Asked::Refused);
+            return Ok(LockRequestResult::WouldBlock);
         }
         let (sender, receiver) = oneshot::channel();
         let ticket = self.table.counter.fetch_add(1, Ordering::Relaxed);
@@ -387,7 +392,7 @@ impl LockOwner {
             // Record the key before it is granted, so that an abandoned wait is cleaned up with the other locks.
             self.held.lock().push(key.clone());
         }
-        Ok(Asked::Queued(receiver, WaitGuard { owner: self, key, ticket, done: false }))
+        Ok(LockRequestResult::Queued(receiver, WaitGuard { owner: self, key, ticket, done: false }))
     }
 
     async fn wait(&self, granted: oneshot::Receiver<()>, mut guard: WaitGuard<'_>, wait: LockWait) -> Result<()> {
@@ -430,7 +435,8 @@ impl LockOwner {
             for run in of_space.iter().filter(|run| run.owner != self.holder) {
                 contended.extend(keys.iter().copied().filter(|key| run.contains(key)));
             }
-            let is_covered = |key: &&[u8]| ranges.obstacle(self.holder, space, key, LockMode::Exclusive).is_some();
+            let is_covered =
+                |key: &&[u8]| ranges.conflicting_owner(self.holder, space, key, LockMode::Exclusive).is_some();
             contended.extend(keys.iter().copied().filter(is_covered));
             let mut free = keys.iter().filter(|key| contended.is_empty() || !contended.contains(*key));
             if self.uses_range(space, keys.len()) {
@@ -460,7 +466,7 @@ impl LockOwner {
     /// Records further locks as ranges, which use no additional memory.
     pub(crate) fn escalate(&self) {
         if !self.escalated.load(Ordering::Relaxed) {
-            self.restore(ENDS, &self.holder.id.to_be_bytes(), LockMode::Exclusive);
+            self.restore(OWNER_SPACE, &self.holder.id.to_be_bytes(), LockMode::Exclusive);
             self.escalated.store(true, Ordering::Relaxed);
         }
     }
@@ -486,10 +492,14 @@ impl LockOwner {
     /// Checks that this owner may acquire more locks.
     fn check(&self) -> Result<()> {
         if self.sealed.load(Ordering::Relaxed) {
-            return Err(finished());
+            return Err(finished_error());
         }
         let newest = self.table.epoch();
-        if is_over(self.holder.epoch, newest) { Err(coordinator_changed(self.holder.epoch, newest)) } else { Ok(()) }
+        if is_superseded(self.holder.epoch, newest) {
+            Err(coordinator_changed(self.holder.epoch, newest))
+        } else {
+            Ok(())
+        }
     }
 
     /// Prevents this owner from acquiring more locks.
@@ -503,10 +513,10 @@ impl LockOwner {
     }
 
     /// Returns the individually locked keys as (lock space, key, mode).
-    pub(crate) fn single(&self) -> impl Iterator<Item = (u64, Slice, LockMode)> {
+    pub(crate) fn explicit_locks(&self) -> impl Iterator<Item = (u64, Slice, LockMode)> {
         // Copy the list first. The lock order is a shard before `held`.
         let keys = self.held.lock().clone();
-        keys.into_iter().filter(|key| key.space != ENDS).filter_map(|key| {
+        keys.into_iter().filter(|key| key.space != OWNER_SPACE).filter_map(|key| {
             let mode = self.table.shard(&key).lock().get(&key)?.mode(self.holder)?;
             Some((key.space, key.key, mode))
         })
@@ -557,16 +567,16 @@ impl Drop for LockOwner {
 }
 
 /// Builds the error for a request from a superseded epoch.
-pub(crate) fn coordinator_changed(asked: u64, newest: u64) -> Error {
+pub(crate) fn coordinator_changed(requested: u64, newest: u64) -> Error {
     Error::new(
         ErrorKind::CoordinatorChanged,
-        format!("epoch {asked} has ended: another node coordinates transactions in epoch {newest}"),
+        format!("epoch {requested} has ended: another node coordinates transactions in epoch {newest}"),
     )
     .hint("Reconnect and retry the transaction.")
 }
 
 /// Builds the error for a call on a finished transaction.
-pub(crate) fn finished() -> Error {
+pub(crate) fn finished_error() -> Error {
     Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended")
 }
 

@@ -31,4 +31,4 @@ pub use scan::Scan;
 pub use stamped::stamped_key;
 pub use stats::FragmentSize;
 pub use store::{Space, Store};
-pub use txn::{Isolation, Stored, Txn, TxnOptions, View};
+pub use txn::{Isolation, StoredValue, Txn, TxnOptions, View};

@@ -15,7 +15,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// The maximum length of a name, in bytes.
-const MAX_NAME: usize = 200;
+const MAX_NAME_BYTES: usize = 200;
 
 /// A prepared transaction.
 pub(crate) struct Prepared {
@@ -40,18 +40,18 @@ impl Prepared {
 }
 
 /// The summary of a prepared transaction that is shared with other threads.
-pub(crate) struct Listed {
+pub(crate) struct PreparedSummary {
     /// As [`Prepared::since`].
     pub(crate) since: u64,
     /// The fragments that it has written.
     pub(crate) fragments: Vec<u32>,
 }
 
-impl Listed {
-    pub(crate) fn of(prepared: &Prepared) -> Listed {
+impl PreparedSummary {
+    pub(crate) fn of(prepared: &Prepared) -> PreparedSummary {
         // Every written fragment has a size delta, even if its row count is unchanged.
         let fragments = prepared.writes.deltas().keys().map(|(_, fragment)| *fragment).collect();
-        Listed { since: prepared.since, fragments }
+        PreparedSummary { since: prepared.since, fragments }
     }
 }
 
@@ -119,19 +119,23 @@ transactions.",
     }
 
     /// Returns true if a prepared transaction has read something that `writes` changes.
-    pub(crate) fn have_read(&self, writes: &WriteSet) -> bool {
+    pub(crate) fn conflicts_with_writes(&self, writes: &WriteSet) -> bool {
         self.serializable > 0
-            && self.by_name.values().filter_map(|one| one.reads.as_ref()).any(|reads| reads.conflicts_with(writes))
+            && self
+                .by_name
+                .values()
+                .filter_map(|prepared| prepared.reads.as_ref())
+                .any(|reads| reads.conflicts_with(writes))
     }
 
     /// Returns true if a prepared transaction writes something in `reads`.
-    pub(crate) fn change(&self, reads: &ReadSet) -> bool {
-        self.by_name.values().any(|one| reads.conflicts_with(&one.writes))
+    pub(crate) fn conflicts_with_reads(&self, reads: &ReadSet) -> bool {
+        self.by_name.values().any(|prepared| reads.conflicts_with(&prepared.writes))
     }
 
     /// Returns the IDs of the prepared transactions' lock owners.
     pub(crate) fn owners(&self) -> HashSet<u64> {
-        self.by_name.values().map(|one| one.locks.id()).collect()
+        self.by_name.values().map(|prepared| prepared.locks.id()).collect()
     }
 }
 
@@ -140,11 +144,11 @@ transactions.",
 /// # Errors
 /// `InvalidParameterValue`.
 pub(crate) fn check_name(name: &str) -> Result<()> {
-    if (1..=MAX_NAME).contains(&name.len()) && !name.contains('\0') {
+    if (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.contains('\0') {
         return Ok(());
     }
     Err(Error::new(
         ErrorKind::InvalidParameterValue,
-        format!("prepared transaction name must be 1 to {MAX_NAME} bytes long and contain no zero bytes"),
+        format!("prepared transaction name must be 1 to {MAX_NAME_BYTES} bytes long and contain no zero bytes"),
     ))
 }

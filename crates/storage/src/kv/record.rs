@@ -2,7 +2,7 @@
 //! split into pieces.
 //!
 //! A piece consists of a magic number, the format version, a CRC-32 of the remainder, and entries. Entries are never
-//! split, so a piece exceeds [`PIECE`] by at most one entry.
+//! split, so a piece exceeds [`PIECE_BYTES`] by at most one entry.
 //!
 //! The last piece is part of the batch that prepares the transaction. Earlier pieces are written ahead one at a time,
 //! so recording a large transaction needs no additional memory. A record without its last piece is invalid: the
@@ -28,10 +28,10 @@ const FORMAT: u32 = 1;
 const HEADER: usize = 12;
 
 /// The size in bytes at which a piece is closed.
-const PIECE: usize = 1 << 20;
+const PIECE_BYTES: usize = 1 << 20;
 
 /// The number of the last piece, chosen so that it sorts after all others.
-const LAST: u32 = u32::MAX;
+const LAST_PIECE: u32 = u32::MAX;
 
 /// Entry types. Each entry has a number, a key and a payload, whose meanings are given here. Fields that are not
 /// mentioned are empty.
@@ -70,7 +70,7 @@ struct Entry<'a> {
 }
 
 /// The size of an entry's header, in bytes.
-const ENTRY: usize = 17;
+const ENTRY_HEADER_BYTES: usize = 17;
 
 impl Entry<'_> {
     fn write(&self, out: &mut Vec<u8>) {
@@ -84,7 +84,7 @@ impl Entry<'_> {
 
     /// Parses the first entry and returns it with the remaining bytes.
     fn read(bytes: &[u8]) -> Option<(Entry<'_>, &[u8])> {
-        let (head, rest) = bytes.split_at_checked(ENTRY)?;
+        let (head, rest) = bytes.split_at_checked(ENTRY_HEADER_BYTES)?;
         let length = |at: usize| Some(u32::from_le_bytes(head.get(at..at + 4)?.try_into().ok()?) as usize);
         let number = u64::from_le_bytes(head.get(1..9)?.try_into().ok()?);
         let (key, rest) = rest.split_at_checked(length(9)?)?;
@@ -94,7 +94,7 @@ impl Entry<'_> {
 }
 
 /// Returns the storage key of a piece. Names contain no zero byte, so the pieces of one record are contiguous.
-fn place(name: &str, piece: u32) -> Slice {
+fn piece_key(name: &str, piece: u32) -> Slice {
     Slice::from([name.as_bytes(), b"\0", &piece.to_be_bytes()].concat())
 }
 
@@ -109,14 +109,14 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn add(&mut self, tag: u8, number: u64, key: &[u8], payload: &[u8]) -> fjall::Result<()> {
-        if self.piece.len() >= PIECE {
+        if self.piece.len() >= PIECE_BYTES {
             self.pieces += 1;
             let piece = self.close();
             let records = &self.shared.records;
             wait_for_flushes(&self.shared.db, records)?;
             // No sync is needed, because syncing the last piece also syncs everything before it in the journal.
             let mut batch = OwnedWriteBatch::with_capacity(self.shared.db.clone(), 1);
-            batch.insert(records, place(self.name, self.pieces), piece);
+            batch.insert(records, piece_key(self.name, self.pieces), piece);
             batch.commit()?;
         }
         Entry { tag, number, key, payload }.write(&mut self.piece);
@@ -169,21 +169,21 @@ impl Writer<'_> {
     }
 
     fn locks(&mut self, locks: &LockOwner) -> fjall::Result<()> {
-        for (numbering, keys) in locks.runs() {
+        for (lock_space, keys) in locks.runs() {
             for (key, _) in keys.iter() {
-                self.add(tag::LOCK_RUN, numbering, key, &[])?;
+                self.add(tag::LOCK_RUN, lock_space, key, &[])?;
             }
         }
         for range in locks.ranges() {
             let tag = if range.mode == LockMode::Shared { tag::RANGE_SHARED } else { tag::RANGE_EXCLUSIVE };
             self.add(tag, range.space, &range.first, &range.last)?;
         }
-        for (numbering, key, mode) in locks.single() {
+        for (lock_space, key, mode) in locks.explicit_locks() {
             let tag = match mode {
                 LockMode::Shared => tag::LOCK_SHARED,
                 LockMode::Exclusive => tag::LOCK_EXCLUSIVE,
             };
-            self.add(tag, numbering, &key, &[])?;
+            self.add(tag, lock_space, &key, &[])?;
         }
         Ok(())
     }
@@ -228,14 +228,14 @@ pub(crate) fn write(
     prepared.pieces = writer.pieces;
     let pieces = writer.pieces.to_le_bytes();
     Entry { tag: tag::END, number: prepared.since, key: &[], payload: &pieces }.write(&mut writer.piece);
-    batch.insert(&shared.records, place(name, LAST), writer.close());
+    batch.insert(&shared.records, piece_key(name, LAST_PIECE), writer.close());
     Ok(())
 }
 
 /// Adds the removal of a record to `batch`. `pieces` excludes the last piece.
 pub(crate) fn remove(shared: &Shared, name: &str, pieces: u32, batch: &mut OwnedWriteBatch) {
-    for piece in (1..=pieces).chain([LAST]) {
-        batch.remove(&shared.records, place(name, piece));
+    for piece in (1..=pieces).chain([LAST_PIECE]) {
+        batch.remove(&shared.records, piece_key(name, piece));
     }
 }
 
@@ -248,8 +248,8 @@ pub(crate) fn load(shared: &Shared) -> Result<PreparedSet> {
     let mut found = PreparedSet::default();
     let mut open: Option<Reader<'_>> = None;
     for entry in shared.records.iter() {
-        let (place, piece) = entry.into_inner().map_err(reading)?;
-        let (name, number) = parse_place(&place).ok_or_else(|| damaged(shared, "", "invalid record key"))?;
+        let (key, piece) = entry.into_inner().map_err(reading)?;
+        let (name, number) = parse_piece_key(&key).ok_or_else(|| damaged(shared, "", "invalid record key"))?;
         let mut reader = match open.take() {
             Some(reader) if reader.name == name => reader,
             cut_short => {
@@ -257,7 +257,7 @@ pub(crate) fn load(shared: &Shared) -> Result<PreparedSet> {
                 Reader::new(shared, name)
             }
         };
-        if number == LAST {
+        if number == LAST_PIECE {
             let (name, prepared) = reader.last(&piece)?;
             found.insert(&name, prepared, usize::MAX)?;
         } else {
@@ -269,15 +269,15 @@ pub(crate) fn load(shared: &Shared) -> Result<PreparedSet> {
     Ok(found)
 }
 
-fn parse_place(place: &[u8]) -> Option<(&str, u32)> {
-    let (name, number) = place.split_at_checked(place.len().checked_sub(5)?)?;
+fn parse_piece_key(key: &[u8]) -> Option<(&str, u32)> {
+    let (name, number) = key.split_at_checked(key.len().checked_sub(5)?)?;
     Some((std::str::from_utf8(name).ok()?, u32::from_be_bytes(number[1..].try_into().ok()?)))
 }
 
-fn damaged(shared: &Shared, name: &str, why: &str) -> Error {
+fn damaged(shared: &Shared, name: &str, reason: &str) -> Error {
     Error::new(
         ErrorKind::DataCorrupted,
-        format!("the record of the prepared transaction \"{name}\" in {} is damaged: {why}", shared.dir.display()),
+        format!("the record of the prepared transaction \"{name}\" in {} is damaged: {reason}", shared.dir.display()),
     )
     .hint("Restore the directory from a backup. Nothing was changed.")
 }
@@ -313,8 +313,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn damaged(&self, why: &str) -> Error {
-        damaged(self.shared, &self.name, why)
+    fn damaged(&self, reason: &str) -> Error {
+        damaged(self.shared, &self.name, reason)
     }
 
     fn piece(&mut self, piece: &[u8]) -> Result<()> {
@@ -392,8 +392,8 @@ supports format {FORMAT}",
         if pieces != before {
             return Err(self.damaged(&format!("expected {pieces} pieces but found {before}")));
         }
-        for (numbering, keys) in self.runs {
-            self.locks.restore_run(numbering, keys);
+        for (lock_space, keys) in self.runs {
+            self.locks.restore_run(lock_space, keys);
         }
         let prepared = Prepared::new(since, self.writes, self.reads, Arc::new(self.locks));
         Ok((self.name.into(), Prepared { pieces, ..prepared }))

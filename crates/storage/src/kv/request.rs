@@ -48,7 +48,7 @@ impl Request {
         }
     }
 
-    pub(crate) fn answer(self, result: Result<u64>) {
+    pub(crate) fn respond(self, result: Result<u64>) {
         if result.is_err() || !matches!(self.task, Task::Prepare(_)) {
             self.locks.release_all();
         }
@@ -70,8 +70,8 @@ impl Shared {
     ///
     /// # Errors
     /// Any error from the committer, or `StatementCompletionUnknown` (indeterminate) if it stopped before replying.
-    pub(crate) async fn ask(&self, request: impl FnOnce(oneshot::Sender<Result<u64>>) -> Request) -> Result<u64> {
-        let (reply, answer) = oneshot::channel();
+    pub(crate) async fn execute(&self, request: impl FnOnce(oneshot::Sender<Result<u64>>) -> Request) -> Result<u64> {
+        let (reply, receiver) = oneshot::channel();
         self.submit(request(reply));
         let stopped = || {
             Error::new(ErrorKind::StatementCompletionUnknown, "commit outcome is unknown because the committer stopped")
@@ -79,31 +79,32 @@ impl Shared {
         };
         if self.options.virtual_time {
             // Virtual time only waits for tokio's own threads, so block on one of those.
-            let answer = tokio::task::spawn_blocking(|| answer.blocking_recv());
-            return answer.await.ok().and_then(|answer| answer.ok()).unwrap_or_else(|| Err(stopped()));
+            let receiver = tokio::task::spawn_blocking(|| receiver.blocking_recv());
+            return receiver.await.ok().and_then(|receiver| receiver.ok()).unwrap_or_else(|| Err(stopped()));
         }
-        answer.await.unwrap_or_else(|_| Err(stopped()))
+        receiver.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// Like [`Shared::ask`], for a task that does not belong to an open transaction.
+    /// Like [`Shared::execute`], for a task that does not belong to an open transaction.
     ///
     /// # Errors
-    /// As [`Shared::ask`].
-    pub(crate) async fn ask_alone(&self, task: Task, epoch: u64) -> Result<u64> {
+    /// As [`Shared::execute`].
+    pub(crate) async fn execute_standalone(&self, task: Task, epoch: u64) -> Result<u64> {
         let (writes, locks) = (WriteSet::default(), Arc::new(self.locks.owner(epoch)));
-        self.ask(|reply| Request { task, writes, reads: None, durable: false, uses_reserve: false, locks, reply }).await
+        self.execute(|reply| Request { task, writes, reads: None, durable: false, uses_reserve: false, locks, reply })
+            .await
     }
 
     fn submit(&self, request: Request) {
         let mut queue = self.queue.lock();
-        let refusal = match self.refused.get() {
+        let rejection = match self.write_error.get() {
             Some(error) => Some(error.clone()),
             None if queue.closing => Some(shutdown()),
             None => None,
         };
-        if let Some(error) = refusal {
+        if let Some(error) = rejection {
             drop(queue);
-            return request.answer(Err(error));
+            return request.respond(Err(error));
         }
         queue.waiting.push_back(request);
         let first = queue.waiting.len() == 1;

@@ -6,8 +6,8 @@
 use super::error::tree_error;
 use super::load::Merge;
 use super::store::{Published, Space};
-use super::txn::Stored;
-use super::writes::{MAX_KEY, Part, unreadable};
+use super::txn::StoredValue;
+use super::writes::{MAX_KEY, Part, spill_read_error};
 use atoll_model::Result;
 use fjall::{Readable, Slice};
 use std::cmp::Ordering;
@@ -101,7 +101,7 @@ impl Scan {
         }
     }
 
-    fn merged(&mut self) -> Option<Result<(Slice, Stored)>> {
+    fn merged(&mut self) -> Option<Result<(Slice, StoredValue)>> {
         loop {
             let committed = match self.committed() {
                 Some(Ok(entry)) => Some(entry),
@@ -117,28 +117,28 @@ impl Scan {
                 (Some((c, _)), Some(Ok((o, _)))) => c.cmp(o),
             };
             if order == Ordering::Less {
-                return committed.map(|(k, v)| Ok((k, Stored::committed(v, &self.space)?)));
+                return committed.map(|(k, v)| Ok((k, StoredValue::committed(v, &self.space)?)));
             }
             if order == Ordering::Greater {
                 self.ahead = committed;
             }
             match own.next()? {
-                Ok((key, Some(payload))) => return Some(Ok((key, Stored::own(payload)))),
+                Ok((key, Some(payload))) => return Some(Ok((key, StoredValue::own(payload)))),
                 Ok((_, None)) => {}
-                Err(error) => return Some(Err(unreadable(&self.space, &error))),
+                Err(error) => return Some(Err(spill_read_error(&self.space, &error))),
             }
         }
     }
 }
 
 impl Iterator for Scan {
-    type Item = Result<(Slice, Stored)>;
+    type Item = Result<(Slice, StoredValue)>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.own.is_some() {
             return self.merged();
         }
         let entry = self.committed()?;
-        Some(entry.and_then(|(k, v)| Ok((k, Stored::committed(v, &self.space)?))))
+        Some(entry.and_then(|(k, v)| Ok((k, StoredValue::committed(v, &self.space)?))))
     }
 }

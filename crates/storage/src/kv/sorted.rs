@@ -5,7 +5,7 @@
 //! separate allocation, and appending after the last written entry takes two comparisons. Other positions are found by
 //! binary search over the pages and then over a page's slots. Inserting in the middle moves slots but not records.
 //!
-//! Invariants: no page is empty. Keys ascend within and across pages. A page's records take at most [`PAGE`] bytes
+//! Invariants: no page is empty. Keys ascend within and across pages. A page's records take at most [`PAGE_BYTES`] bytes
 //! unless it has only one record.
 
 use fjall::Slice;
@@ -14,13 +14,13 @@ use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 /// The capacity of a page in record bytes, enough for a few hundred small rows.
-const PAGE: usize = 16 << 10;
+const PAGE_BYTES: usize = 16 << 10;
 
 /// The payload length that means no payload.
-const NOTHING: u32 = u32::MAX;
+const NO_PAYLOAD: u32 = u32::MAX;
 
 /// The maximum payload length.
-pub(crate) const MAX_PAYLOAD: usize = NOTHING as usize - 1;
+pub(crate) const MAX_PAYLOAD: usize = NO_PAYLOAD as usize - 1;
 
 /// A key and its payload.
 pub(crate) type Entry<'a> = (&'a [u8], Option<&'a [u8]>);
@@ -41,7 +41,7 @@ struct Page {
     records: Vec<u8>,
     slots: Vec<Slot>,
     /// The length of the prefix that all keys in the page share.
-    shared: usize,
+    prefix_len: usize,
     /// The number of record bytes that no slot references.
     garbage: usize,
 }
@@ -54,14 +54,14 @@ fn head(rest: &[u8]) -> u32 {
     u32::from_be_bytes(head)
 }
 
-fn in_common(a: &[u8], b: &[u8]) -> usize {
+fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
 impl Page {
     /// Creates a page with capacity for a record of `record` bytes and for slightly more than `slots` entries.
     fn with_room(record: usize, slots: usize) -> Page {
-        let records = Vec::with_capacity(record.max(PAGE));
+        let records = Vec::with_capacity(record.max(PAGE_BYTES));
         Page { records, slots: Vec::with_capacity(slots + slots / 8), ..Page::default() }
     }
 
@@ -72,7 +72,7 @@ impl Page {
 
     fn payload(&self, slot: Slot) -> Option<&[u8]> {
         let start = slot.start as usize + usize::from(slot.key);
-        (slot.payload != NOTHING).then(|| &self.records[start..start + slot.payload as usize])
+        (slot.payload != NO_PAYLOAD).then(|| &self.records[start..start + slot.payload as usize])
     }
 
     fn entry(&self, slot: Slot) -> Entry<'_> {
@@ -94,7 +94,7 @@ impl Page {
     /// Returns the slot of `key`, or the position at which it would be inserted.
     fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let first = self.first_key();
-        match key.strip_prefix(&first[..self.shared]) {
+        match key.strip_prefix(&first[..self.prefix_len]) {
             Some(rest) => {
                 let head = head(rest);
                 self.slots.binary_search_by(|slot| slot.head.cmp(&head).then_with(|| self.key(*slot).cmp(key)))
@@ -105,14 +105,14 @@ impl Page {
     }
 
     /// Shortens the page's common prefix so that `key` shares it.
-    fn share(&mut self, key: &[u8]) {
+    fn shrink_prefix(&mut self, key: &[u8]) {
         let first = self.first_key();
         if self.slots.is_empty() {
-            self.shared = key.len();
-        } else if !key.starts_with(&first[..self.shared]) {
-            self.shared = in_common(first, key);
+            self.prefix_len = key.len();
+        } else if !key.starts_with(&first[..self.prefix_len]) {
+            self.prefix_len = common_prefix_len(first, key);
             for at in 0..self.slots.len() {
-                self.slots[at].head = head(&self.key(self.slots[at])[self.shared..]);
+                self.slots[at].head = head(&self.key(self.slots[at])[self.prefix_len..]);
             }
         }
     }
@@ -123,16 +123,16 @@ impl Page {
     }
 
     fn fits(&self, record: usize) -> bool {
-        self.slots.is_empty() || self.records.len() + record <= PAGE
+        self.slots.is_empty() || self.records.len() + record <= PAGE_BYTES
     }
 
     fn insert(&mut self, at: usize, (key, payload): Entry<'_>) {
-        self.share(key);
+        self.shrink_prefix(key);
         // The casts are safe: the page size bounds the offset, and the caller bounds the key and payload lengths.
         let slot = Slot {
-            head: head(&key[self.shared..]),
+            head: head(&key[self.prefix_len..]),
             start: self.records.len() as u32,
-            payload: payload.map_or(NOTHING, |payload| payload.len() as u32),
+            payload: payload.map_or(NO_PAYLOAD, |payload| payload.len() as u32),
             key: key.len() as u16,
         };
         self.records.extend_from_slice(key);
@@ -156,7 +156,7 @@ impl Page {
         }
         let start = slot.start as usize + usize::from(slot.key);
         self.records[start..start + bytes.len()].copy_from_slice(bytes);
-        self.slots[at].payload = payload.map_or(NOTHING, |_| bytes.len() as u32);
+        self.slots[at].payload = payload.map_or(NO_PAYLOAD, |_| bytes.len() as u32);
         self.garbage += room - bytes.len();
         true
     }
@@ -173,7 +173,7 @@ impl Page {
 
 /// A directory entry for one page.
 #[derive(Clone)]
-struct Listed {
+struct DirectoryEntry {
     /// The lower fence key. All keys of earlier pages are below it, and no key of this page is, except in the first
     /// page.
     from: Slice,
@@ -184,7 +184,7 @@ struct Listed {
 /// An ordered map from keys to optional payloads.
 #[derive(Clone, Default)]
 pub(crate) struct SortedMap {
-    pages: Vec<Listed>,
+    pages: Vec<DirectoryEntry>,
     len: usize,
     bytes: usize,
     /// The most recently written page, where the next entry most likely belongs.
@@ -215,7 +215,7 @@ impl SortedMap {
 
     /// Returns `None` if the key is absent, and `Some(None)` if it has no payload.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
-        let Listed { page, .. } = self.pages.get(self.page_of(key))?;
+        let DirectoryEntry { page, .. } = self.pages.get(self.page_of(key))?;
         page.find(key).ok().map(|at| page.payload(page.slots[at]))
     }
 
@@ -249,20 +249,20 @@ impl SortedMap {
         let (at, place) = match self.pages.get(at).map(|listed| &listed.page) {
             None => {
                 // Most transactions are small, so the first page starts empty and grows on demand.
-                self.list(0, Slice::new(key), Page::default());
+                self.insert_page(0, Slice::new(key), Page::default());
                 (0, 0)
             }
             Some(page) if page.fits(record) => (at, place),
             Some(page) if place == page.slots.len() => {
                 let next = Page::with_room(record, page.slots.len());
-                self.list(at + 1, Slice::new(key), next);
+                self.insert_page(at + 1, Slice::new(key), next);
                 (at + 1, 0)
             }
             Some(page) if page.slots.len() == 1 => {
                 // Insert a new page before the single-record page, so that its record is not copied.
                 let only = Slice::new(page.first_key());
                 let from = mem::replace(&mut self.pages[at].from, only);
-                self.list(at, from, Page::with_room(record, 0));
+                self.insert_page(at, from, Page::with_room(record, 0));
                 (at, 0)
             }
             Some(_) => {
@@ -284,7 +284,7 @@ impl SortedMap {
     /// Returns the page where `key` is or belongs (0 if there are no pages), and its slot or insertion position there.
     fn locate(&self, key: &[u8]) -> (usize, Result<usize, usize>) {
         let next = self.pages.get(self.last + 1);
-        if let Some(Listed { page, .. }) = self.pages.get(self.last)
+        if let Some(DirectoryEntry { page, .. }) = self.pages.get(self.last)
             && page.last_key() < key
             && next.is_none_or(|next| key < next.from.as_ref())
         {
@@ -316,28 +316,28 @@ impl SortedMap {
         }
     }
 
-    fn list(&mut self, at: usize, from: Slice, page: Page) {
+    fn insert_page(&mut self, at: usize, from: Slice, page: Page) {
         self.bytes += page.bytes();
-        self.pages.insert(at, Listed { from, page: Arc::new(page) });
+        self.pages.insert(at, DirectoryEntry { from, page: Arc::new(page) });
     }
 
     /// Splits a page with at least two slots in half, or only compacts it if more than half of it is garbage.
     fn split(&mut self, at: usize) {
-        let Listed { from, page } = self.pages.remove(at);
+        let DirectoryEntry { from, page } = self.pages.remove(at);
         self.bytes -= page.bytes();
         let end = page.slots.len();
         let middle = if page.garbage > page.records.len() / 2 { end } else { end / 2 };
-        self.list(at, from, page.part(0..middle));
+        self.insert_page(at, from, page.part(0..middle));
         if middle < end {
             let from = Slice::new(page.key(page.slots[middle]));
-            self.list(at + 1, from, page.part(middle..end));
+            self.insert_page(at + 1, from, page.part(middle..end));
         }
     }
 
     /// Returns the position of the first entry at or after `key`, or strictly after it if `after` is true.
     fn position(&self, key: &[u8], after: bool) -> Position {
         let at = self.page_of(key);
-        let Some(Listed { page, .. }) = self.pages.get(at) else { return Position::default() };
+        let Some(DirectoryEntry { page, .. }) = self.pages.get(at) else { return Position::default() };
         let slot = page.find(key).map_or_else(|slot| slot, |slot| slot + usize::from(after));
         if slot < page.slots.len() { Position { page: at, slot } } else { Position { page: at + 1, slot: 0 } }
     }
@@ -374,7 +374,7 @@ impl Cursor {
     }
 
     fn entry(&self, at: Position) -> Option<(Slice, Option<Slice>)> {
-        let Listed { page, .. } = self.map.pages.get(at.page)?;
+        let DirectoryEntry { page, .. } = self.map.pages.get(at.page)?;
         let (key, payload) = page.entry(*page.slots.get(at.slot)?);
         Some((Slice::new(key), payload.map(Slice::new)))
     }

@@ -14,7 +14,7 @@ use std::path::Path;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The size in bytes at which a block is closed.
-const BLOCK: usize = 16 << 10;
+const BLOCK_BYTES: usize = 16 << 10;
 
 /// The number of keys per Bloom filter word, which gives a false-positive rate of about 1%.
 const KEYS_PER_WORD: usize = 5;
@@ -45,14 +45,14 @@ fn filter_bits(key: &[u8], words: usize) -> (usize, u64) {
 impl Spill {
     /// Writes a map to a temporary file in `dir`.
     pub(crate) fn write(map: &SortedMap, dir: &Path) -> io::Result<Spill> {
-        let mut file = BufWriter::with_capacity(64 * BLOCK, tempfile::tempfile_in(dir)?);
+        let mut file = BufWriter::with_capacity(64 * BLOCK_BYTES, tempfile::tempfile_in(dir)?);
         let mut filter = vec![0; map.len() / KEYS_PER_WORD + 1];
         let (mut blocks, mut bytes, mut offset) = (Vec::new(), Vec::new(), 0);
         let mut entries = map.iter().peekable();
         while let Some(&(first, _)) = entries.peek() {
             let mut last = first;
             bytes.clear();
-            while let Some((key, payload)) = entries.next_if(|_| bytes.len() < BLOCK) {
+            while let Some((key, payload)) = entries.next_if(|_| bytes.len() < BLOCK_BYTES) {
                 let payload = payload.unwrap_or_default();
                 bytes.extend_from_slice(&(key.len() as u16).to_le_bytes());
                 bytes.extend_from_slice(&(payload.len() as u32).to_le_bytes());

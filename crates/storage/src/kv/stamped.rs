@@ -20,7 +20,7 @@ pub fn stamped_key<const HEAD: usize>(head: [u8; HEAD], tail: &[u8]) -> Vec<u8> 
 }
 
 /// Returns the final form of a key, substituting the commit timestamp if it is a placeholder.
-pub(super) fn completed(key: &[u8], timestamp: u64) -> Cow<'_, [u8]> {
+pub(super) fn finalize_key(key: &[u8], timestamp: u64) -> Cow<'_, [u8]> {
     let parts = match key.strip_prefix(&MARK) {
         Some([head, rest @ .., _]) => rest.split_at_checked(usize::from(*head)),
         _ => None,

@@ -18,7 +18,7 @@ use super::error::{io_error, panic_text, tree_error};
 use super::journal;
 use super::locks::LockTable;
 use super::options::StoreOptions;
-use super::prepared::Listed;
+use super::prepared::PreparedSummary;
 use super::record;
 use super::request::{Queue, Task};
 use super::stats::{FragmentSize, Sizes};
@@ -93,12 +93,12 @@ pub(crate) struct Shared {
     pub(crate) queue: Mutex<Queue>,
     pub(crate) wake: Condvar,
     /// The error with which writes are rejected, once the store has stopped accepting them.
-    pub(crate) refused: OnceLock<Error>,
+    pub(crate) write_error: OnceLock<Error>,
     /// The number of open serializable transactions.
     pub(crate) serializable: AtomicUsize,
     pub(crate) spaces: RwLock<Vec<Arc<Space>>>,
     /// The prepared transactions by name. A finished one stays listed until its commit is visible.
-    pub(crate) prepared: Mutex<BTreeMap<Arc<str>, Listed>>,
+    pub(crate) prepared: Mutex<BTreeMap<Arc<str>, PreparedSummary>>,
     // Declared last, so that the lock is released after the tree has closed.
     _lock: File,
 }
@@ -177,7 +177,7 @@ impl Store {
                 Err(Error::new(ErrorKind::DataCorrupted, format!("opening {}: {text}", lsm.display()))
                     .hint("A file in this directory is damaged or missing. Restore the directory from a backup."))
             })?;
-        let (clock, epoch) = (number(&own, CLOCK_KEY, &lsm)?, number(&own, EPOCH_KEY, &lsm)?);
+        let (clock, epoch) = (read_u64(&own, CLOCK_KEY, &lsm)?, read_u64(&own, EPOCH_KEY, &lsm)?);
         bulk::recover(&db, &own).map_err(|e| tree_error("undoing an unfinished load in", &lsm, &e))?;
         let mut committer = Committer::new(clock, epoch);
         let shared = Arc::new(Shared {
@@ -191,14 +191,14 @@ impl Store {
             sizes: Sizes::default(),
             queue: Mutex::default(),
             wake: Condvar::new(),
-            refused: OnceLock::new(),
+            write_error: OnceLock::new(),
             serializable: AtomicUsize::new(0),
             spaces: RwLock::default(),
             prepared: Mutex::default(),
             _lock: lock,
         });
         let prepared = record::load(&shared)?;
-        shared.prepared.lock().extend(prepared.iter().map(|(name, one)| (name.clone(), Listed::of(one))));
+        shared.prepared.lock().extend(prepared.iter().map(|(name, txn)| (name.clone(), PreparedSummary::of(txn))));
         committer.resume(prepared);
         let opened = committer.now();
         let thread = std::thread::Builder::new()
@@ -231,7 +231,7 @@ impl Store {
 
     /// Returns the fragments that prepared transactions have written. Their contents can change without any new
     /// transaction.
-    pub fn unsettled(&self) -> BTreeSet<u32> {
+    pub fn in_doubt_fragments(&self) -> BTreeSet<u32> {
         self.shared.prepared.lock().values().flat_map(|listed| listed.fragments.iter().copied()).collect()
     }
 
@@ -242,7 +242,7 @@ impl Store {
     /// `CoordinatorChanged`, `DiskFull` or `Io` if writes are rejected, or `StatementCompletionUnknown`
     /// (indeterminate). After a determinate error the transaction is still prepared.
     pub async fn finish(&self, name: &str, commit: bool, epoch: u64) -> Result<bool> {
-        match self.shared.ask_alone(Task::Finish { name: name.into(), commit }, epoch).await {
+        match self.shared.execute_standalone(Task::Finish { name: name.into(), commit }, epoch).await {
             Ok(_) => Ok(true),
             Err(error) if error.kind() == ErrorKind::UndefinedObject => Ok(false),
             Err(error) => Err(error),
@@ -257,7 +257,7 @@ impl Store {
     /// `CoordinatorChanged` if a newer epoch has begun, `Io` if writes are rejected, or `StatementCompletionUnknown`,
     /// after which the caller should retry.
     pub async fn admit(&self, epoch: u64) -> Result<()> {
-        self.shared.ask_alone(Task::Admit, epoch).await.map(drop)
+        self.shared.execute_standalone(Task::Admit, epoch).await.map(drop)
     }
 
     /// Returns the timestamp up to which commits are visible.
@@ -308,7 +308,7 @@ impl Store {
     }
 
     /// Resets the recorded size of a fragment to zero after a purge.
-    pub fn forget_size(&self, space: &Space, fragment: u32) {
+    pub fn reset_size(&self, space: &Space, fragment: u32) {
         self.shared.sizes.reset(space.index, fragment, self.timestamp());
     }
 
@@ -331,8 +331,8 @@ impl Store {
     }
 
     /// Returns the error with which the store rejects writes, if it has stopped accepting them.
-    pub fn write_refusal(&self) -> Option<Error> {
-        self.shared.refused.get().cloned()
+    pub fn write_error(&self) -> Option<Error> {
+        self.shared.write_error.get().cloned()
     }
 
     /// Completes the pending commits, syncs everything and stops the committer. Open transactions can still read but
@@ -347,7 +347,7 @@ impl Store {
             // The thread catches its own panics and records them as a write error.
             let _ = thread.join();
         }
-        match self.shared.refused.get() {
+        match self.shared.write_error.get() {
             Some(error) if error.kind() != ErrorKind::AdminShutdown => Err(error.clone()),
             _ => Ok(()),
         }
@@ -383,11 +383,11 @@ fn lock(dir: &Path) -> Result<File> {
         .map_err(|e| io_error("opening", &path, &e))?;
     // Retry briefly to rule out transient holders. A child being forked elsewhere in this process holds a copy of an
     // old descriptor until it calls exec, and a previous server may be about to exit.
-    let mut patience = LOCK_TRIES;
+    let mut retries_left = LOCK_TRIES;
     let mut locked = file.try_lock();
-    while patience > 0 && matches!(locked, Err(fs::TryLockError::WouldBlock)) {
+    while retries_left > 0 && matches!(locked, Err(fs::TryLockError::WouldBlock)) {
         std::thread::sleep(LOCK_PAUSE);
-        patience -= 1;
+        retries_left -= 1;
         locked = file.try_lock();
     }
     match locked {
@@ -460,7 +460,7 @@ fn check_format(dir: &Path) -> Result<()> {
 }
 
 /// Reads an integer from the metadata keyspace, or 0 if it is absent.
-fn number(own: &Keyspace, key: &[u8], lsm: &Path) -> Result<u64> {
+fn read_u64(own: &Keyspace, key: &[u8], lsm: &Path) -> Result<u64> {
     let Some(bytes) = own.get(key).map_err(|e| tree_error("reading", lsm, &e))? else { return Ok(0) };
     let number = bytes.as_ref().try_into().map_err(|_| {
         let name = key.escape_ascii();

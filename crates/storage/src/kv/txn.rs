@@ -9,7 +9,7 @@
 //! ([`super::reads`]).
 
 use super::error::tree_error;
-use super::locks::{LockMode, LockOwner, LockWait, finished};
+use super::locks::{LockMode, LockOwner, LockWait, finished_error};
 use super::prepared::check_name;
 use super::reads::ReadSet;
 use super::request::{Request, Task};
@@ -57,26 +57,26 @@ impl Default for TxnOptions {
 
 /// A value read from the store.
 #[derive(Clone, Debug)]
-pub struct Stored {
+pub struct StoredValue {
     bytes: Slice,
     /// The offset of the payload: after the commit timestamp, or 0 for the transaction's own writes.
     start: usize,
 }
 
-impl Stored {
+impl StoredValue {
     /// Wraps a value from the tree, which consists of a timestamp and a payload.
-    pub(crate) fn committed(bytes: Slice, space: &Space) -> Result<Stored> {
+    pub(crate) fn committed(bytes: Slice, space: &Space) -> Result<StoredValue> {
         if bytes.len() < 8 {
             return Err(Error::new(
                 ErrorKind::DataCorrupted,
                 format!("stored value has no timestamp in {}", space.keyspace.path().display()),
             ));
         }
-        Ok(Stored { bytes, start: 8 })
+        Ok(StoredValue { bytes, start: 8 })
     }
 
-    pub(crate) fn own(bytes: Slice) -> Stored {
-        Stored { bytes, start: 0 }
+    pub(crate) fn own(bytes: Slice) -> StoredValue {
+        StoredValue { bytes, start: 0 }
     }
 
     /// Returns the payload.
@@ -118,14 +118,14 @@ impl View {
     ///
     /// # Errors
     /// `DataCorrupted`, `Io`.
-    pub fn get(&self, key: &[u8]) -> Result<Option<Stored>> {
+    pub fn get(&self, key: &[u8]) -> Result<Option<StoredValue>> {
         if let Some(own) = self.own.as_ref().map_or(Ok(None), |own| own.get(key))? {
-            return Ok(own.map(Stored::own));
+            return Ok(own.map(StoredValue::own));
         }
         if let Some(reads) = &self.reads {
             reads.lock().key(&self.space, key);
         }
-        self.snapshot.read(&self.space, key)?.map(|bytes| Stored::committed(bytes, &self.space)).transpose()
+        self.snapshot.read(&self.space, key)?.map(|bytes| StoredValue::committed(bytes, &self.space)).transpose()
     }
 
     /// Returns the timestamp of the view's snapshot.
@@ -139,7 +139,7 @@ impl View {
     }
 
     /// Adds a range to the read set without reading it.
-    pub(crate) fn note_range(&self, lower: Bound<Slice>, upper: Bound<Slice>) {
+    pub(crate) fn record_range_read(&self, lower: Bound<Slice>, upper: Bound<Slice>) {
         if let Some(reads) = &self.reads {
             reads.lock().range(&self.space, (lower, upper));
         }
@@ -148,7 +148,7 @@ impl View {
     /// Scans a range in key order.
     pub fn scan(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Scan {
         let (lower, upper) = (lower_bound(lower), upper_bound(upper));
-        self.note_range(lower.clone(), upper.clone());
+        self.record_range_read(lower.clone(), upper.clone());
         Scan::new(&self.space, &self.snapshot, self.own.as_ref(), lower, upper, reverse)
     }
 }
@@ -217,18 +217,18 @@ impl Txn {
     ///
     /// # Errors
     /// `DataCorrupted`, `Io`.
-    pub fn get(&self, space: &Space, key: &[u8]) -> Result<Option<Stored>> {
+    pub fn get(&self, space: &Space, key: &[u8]) -> Result<Option<StoredValue>> {
         let snapshot = {
             let state = self.state.lock();
             if let Some(own) = state.writes.get(space, key)? {
-                return Ok(own.map(Stored::own));
+                return Ok(own.map(StoredValue::own));
             }
             if let Some(reads) = &state.reads {
                 reads.lock().key(space, key);
             }
             state.snapshot.clone()
         };
-        snapshot.read(space, key)?.map(|bytes| Stored::committed(bytes, space)).transpose()
+        snapshot.read(space, key)?.map(|bytes| StoredValue::committed(bytes, space)).transpose()
     }
 
     /// Returns the value of a key from the transaction's own writes or else the latest committed state. The result is
@@ -236,18 +236,18 @@ impl Txn {
     ///
     /// # Errors
     /// As `get`.
-    pub fn latest(&self, space: &Space, key: &[u8]) -> Result<Option<Stored>> {
+    pub fn latest(&self, space: &Space, key: &[u8]) -> Result<Option<StoredValue>> {
         {
             let state = self.state.lock();
             if let Some(own) = state.writes.get(space, key)? {
-                return Ok(own.map(Stored::own));
+                return Ok(own.map(StoredValue::own));
             }
             if let Some(reads) = &state.reads {
                 reads.lock().key(space, key);
             }
         }
         let newest = self.shared.published.load_full();
-        newest.read(space, key)?.map(|bytes| Stored::committed(bytes, space)).transpose()
+        newest.read(space, key)?.map(|bytes| StoredValue::committed(bytes, space)).transpose()
     }
 
     /// Returns true if the latest committed version of a key differs from the snapshot's. The caller must hold the
@@ -262,7 +262,7 @@ impl Txn {
             return Ok(false);
         }
         let version = |at: &Published| -> Result<Option<u64>> {
-            Ok(at.read(space, key)?.map(|b| Stored::committed(b, space)).transpose()?.and_then(|s| s.timestamp()))
+            Ok(at.read(space, key)?.map(|b| StoredValue::committed(b, space)).transpose()?.and_then(|s| s.timestamp()))
         };
         let changed = version(&snapshot)? != version(&newest)?;
         if changed && self.options.isolation != Isolation::ReadCommitted {
@@ -388,7 +388,7 @@ impl Txn {
         }
         let state = self.state.lock();
         if state.finished {
-            return Err(finished());
+            return Err(finished_error());
         }
         let limit = self.shared.options.transaction_bytes.saturating_sub(self.locks.bytes());
         Ok(Writer { state, shared: &self.shared, space, limit })
@@ -462,7 +462,7 @@ impl Txn {
         let (writes, reads, durable, uses_reserve) = {
             let mut state = self.state.lock();
             if state.finished {
-                return Err(finished());
+                return Err(finished_error());
             }
             state.finished = true;
             if state.writes.is_empty() && (!prepares || self.locks.is_empty()) {
@@ -486,7 +486,7 @@ impl Txn {
         // for validation may have been discarded. The committer then rejects the commit (see `History::clear`), which
         // is safe.
         let locks = self.locks.clone();
-        self.shared.ask(|reply| Request { task, writes, reads, durable, uses_reserve, locks, reply }).await
+        self.shared.execute(|reply| Request { task, writes, reads, durable, uses_reserve, locks, reply }).await
     }
 
     /// Rolls back the transaction unless it has already ended.

@@ -31,7 +31,7 @@ impl Undo {
     }
 }
 
-struct Mark {
+struct Savepoint {
     undo: usize,
     /// The savepoint of each part's load.
     loads: Vec<usize>,
@@ -61,13 +61,13 @@ impl Part {
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Option<Slice>>> {
         match self.map.get(key) {
             Some(payload) => Ok(Some(payload.map(Slice::new))),
-            None => Ok(self.load.get(key).map_err(|error| unreadable(&self.space, &error))?.map(Some)),
+            None => Ok(self.load.get(key).map_err(|error| spill_read_error(&self.space, &error))?.map(Some)),
         }
     }
 }
 
 /// Builds the error for a spill file that cannot be read.
-pub(crate) fn unreadable(space: &Space, error: &std::io::Error) -> Error {
+pub(crate) fn spill_read_error(space: &Space, error: &std::io::Error) -> Error {
     io_error("reading a temporary file for", space.keyspace.path(), error)
 }
 
@@ -78,7 +78,7 @@ pub(crate) struct WriteSet {
     deltas: Deltas,
     undo: Vec<Undo>,
     undo_bytes: usize,
-    marks: Vec<Mark>,
+    savepoints: Vec<Savepoint>,
 }
 
 impl WriteSet {
@@ -156,14 +156,14 @@ impl WriteSet {
             }
         };
         // Measure from the last savepoint, because each savepoint would add a layer to the load.
-        let is_large = self.bytes_without_loads() > self.marks.last().map_or(0, |mark| mark.bytes) + memory / 8;
+        let is_large = self.bytes_without_loads() > self.savepoints.last().map_or(0, |mark| mark.bytes) + memory / 8;
         let part = &mut self.parts[at];
         if let Some(payload) = payload.filter(|_| fresh && is_large && !part.map.contains(key)) {
             part.load.put(key, payload);
             return if self.sum(|part| part.load.buffered()) > memory / 4 { self.spill(shared) } else { Ok(()) };
         }
         part.fresh &= fresh;
-        if !self.marks.is_empty() {
+        if !self.savepoints.is_empty() {
             let before = part.map.get(key).map(|payload| payload.map(Slice::new));
             let undo = Undo { at, key: Slice::new(key), before };
             self.undo_bytes += undo.bytes();
@@ -194,18 +194,18 @@ impl WriteSet {
     /// Creates a savepoint.
     pub(crate) fn savepoint(&mut self) -> u64 {
         let loads: Vec<usize> = self.parts.iter_mut().map(|part| part.load.savepoint()).collect();
-        if self.marks.last().is_none_or(|m| m.undo != self.undo.len() || m.loads != loads) {
+        if self.savepoints.last().is_none_or(|m| m.undo != self.undo.len() || m.loads != loads) {
             let bytes = self.bytes_without_loads();
-            self.marks.push(Mark { undo: self.undo.len(), loads, bytes, deltas: self.deltas.clone() });
+            self.savepoints.push(Savepoint { undo: self.undo.len(), loads, bytes, deltas: self.deltas.clone() });
         }
-        self.marks.len() as u64 - 1
+        self.savepoints.len() as u64 - 1
     }
 
     /// Rolls back to a savepoint, which remains valid. An unknown savepoint is ignored.
     pub(crate) fn rollback_to(&mut self, mark: u64) {
-        let Some(position) = usize::try_from(mark).ok().filter(|m| *m < self.marks.len()) else { return };
-        self.marks.truncate(position + 1);
-        let Mark { undo, loads, deltas, .. } = &self.marks[position];
+        let Some(position) = usize::try_from(mark).ok().filter(|m| *m < self.savepoints.len()) else { return };
+        self.savepoints.truncate(position + 1);
+        let Savepoint { undo, loads, deltas, .. } = &self.savepoints[position];
         for (at, part) in self.parts.iter_mut().enumerate() {
             part.load.rollback_to(loads.get(at).copied().unwrap_or_default());
         }

@@ -4,7 +4,7 @@
 //! prevents overflow of the 32-bit offsets in Arrow text columns, however large the rows are.
 
 use super::codec::TableCodec;
-use super::column::Column;
+use super::column::ColumnBuilder;
 use super::row::{RowReader, corrupt};
 use arrow_array::{RecordBatch, RecordBatchOptions};
 use arrow_schema::{Schema, SchemaRef};
@@ -39,7 +39,7 @@ impl TableCodec {
 pub(crate) struct BatchBuilder {
     schema: SchemaRef,
     slots: Vec<u16>,
-    columns: Vec<Column>,
+    columns: Vec<ColumnBuilder>,
     /// The maximum number of rows in a batch.
     capacity: usize,
     /// The row limit of the current batch.
@@ -60,7 +60,7 @@ impl BatchBuilder {
                 .get(*at)
                 .ok_or_else(|| Error::internal(format!("table {} has no column at {at}", codec.table.name)))?;
             slots.push(column.id.0);
-            columns.push(Column::new(&column.ty, &column.missing, full_at)?);
+            columns.push(ColumnBuilder::new(&column.ty, &column.missing, full_at)?);
         }
         Ok(BatchBuilder {
             schema: Arc::new(codec.schema_of(positions)?),
@@ -104,7 +104,7 @@ impl BatchBuilder {
     }
 
     pub(crate) fn finish(&mut self) -> Result<RecordBatch> {
-        let arrays = self.columns.iter_mut().map(Column::finish).collect::<Result<Vec<_>>>()?;
+        let arrays = self.columns.iter_mut().map(ColumnBuilder::finish).collect::<Result<Vec<_>>>()?;
         let options = RecordBatchOptions::new().with_row_count(Some(self.rows));
         self.rows = 0;
         self.bytes = 0;

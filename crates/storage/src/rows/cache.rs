@@ -67,7 +67,7 @@ struct CachedColumn {
 pub struct ColumnCache {
     columns: moka::sync::Cache<Key, Arc<CachedColumn>>,
     /// Maximum size of one column in bytes. A larger column would evict most other entries.
-    largest: usize,
+    max_column_bytes: usize,
 }
 
 impl ColumnCache {
@@ -78,8 +78,8 @@ impl ColumnCache {
             .weigher(|_, column: &Arc<CachedColumn>| column.bytes.max(1))
             .eviction_policy(moka::policy::EvictionPolicy::lru())
             .build();
-        let largest = usize::try_from(capacity / 2).unwrap_or(usize::MAX).min(u32::MAX as usize);
-        Arc::new(ColumnCache { columns, largest })
+        let max_column_bytes = usize::try_from(capacity / 2).unwrap_or(usize::MAX).min(u32::MAX as usize);
+        Arc::new(ColumnCache { columns, max_column_bytes })
     }
 
     fn get(&self, key: Key, version: u64, decoding: &Decoding) -> Option<Arc<CachedColumn>> {
@@ -88,14 +88,14 @@ impl ColumnCache {
 }
 
 /// The source of one output column.
-enum Source {
-    Kept(Arc<CachedColumn>),
+enum ColumnSource {
+    Cached(Arc<CachedColumn>),
     /// Index into the columns that are decoded from stored rows.
-    Read(usize),
+    Uncached(usize),
 }
 
 /// A column that is collected during a scan and cached when the scan completes.
-struct Filling {
+struct PendingColumn {
     key: Key,
     decoding: Decoding,
     chunks: Vec<ArrayRef>,
@@ -105,12 +105,12 @@ struct Filling {
 /// An iterator over record batches that takes cached columns from the cache and decodes the others from stored rows.
 pub struct ColumnBatches {
     schema: SchemaRef,
-    sources: Vec<Source>,
+    sources: Vec<ColumnSource>,
     /// Number of output chunks, if all columns are cached.
     chunks: Option<usize>,
-    at: usize,
+    next_chunk: usize,
     rows: Option<RowBatches>,
-    filling: Vec<Filling>,
+    pending: Vec<PendingColumn>,
     cache: Arc<ColumnCache>,
     version: u64,
 }
@@ -134,7 +134,7 @@ impl ColumnBatches {
             return Ok(None);
         }
         let view = txn.view(space);
-        if view.has_own_writes() || cache.largest == 0 {
+        if view.has_own_writes() || cache.max_column_bytes == 0 {
             return Ok(None);
         }
         // The version must be read after the snapshot is taken. See the module documentation.
@@ -156,25 +156,25 @@ impl ColumnBatches {
                     Error::internal(format!("column position is out of range for table \"{}\"", codec.table.name))
                 })?
         };
-        let (mut sources, mut missing, mut filling) = (Vec::with_capacity(wanted.len()), vec![], vec![]);
+        let (mut sources, mut missing, mut pending) = (Vec::with_capacity(wanted.len()), vec![], vec![]);
         for (position, (slot, decoding)) in wanted.into_iter().enumerate() {
             let key = (space.index, fragment, slot);
             sources.push(match cache.get(key, version, &decoding) {
-                Some(kept) => Source::Kept(kept),
+                Some(cached) => ColumnSource::Cached(cached),
                 None => {
                     missing.extend(plan.columns.get(position));
-                    filling.push(Filling { key, decoding, chunks: vec![], bytes: 0 });
-                    Source::Read(filling.len() - 1)
+                    pending.push(PendingColumn { key, decoding, chunks: vec![], bytes: 0 });
+                    ColumnSource::Uncached(pending.len() - 1)
                 }
             });
         }
         let chunks = match sources.first() {
-            Some(Source::Kept(first)) if filling.is_empty() => Some(first.chunks.len()),
+            Some(ColumnSource::Cached(first)) if pending.is_empty() => Some(first.chunks.len()),
             _ => None,
         };
         let rows = match chunks {
             Some(_) => {
-                note_read(&view, codec, fragment, plan)?;
+                record_range_read(&view, codec, fragment, plan)?;
                 None
             }
             None => Some(codec.scan_view(&view, fragment, &ScanPlan { columns: missing, ..plan.clone() })?),
@@ -184,9 +184,9 @@ impl ColumnBatches {
             schema: Arc::new(schema),
             sources,
             chunks,
-            at: 0,
+            next_chunk: 0,
             rows,
-            filling,
+            pending,
             cache: cache.clone(),
             version,
         }))
@@ -195,11 +195,11 @@ impl ColumnBatches {
     /// Returns the row count and arrays of the next chunk of uncached columns, or `None` at the end of the scan.
     fn read(&mut self) -> Option<Result<(usize, Vec<ArrayRef>)>> {
         let Some(rows) = &mut self.rows else {
-            return (Some(self.at) < self.chunks).then(|| Ok((0, vec![])));
+            return (Some(self.next_chunk) < self.chunks).then(|| Ok((0, vec![])));
         };
         match rows.next() {
             Some(Err(error)) => {
-                self.filling.clear();
+                self.pending.clear();
                 Some(Err(error))
             }
             Some(Ok(batch)) => {
@@ -209,18 +209,18 @@ impl ColumnBatches {
                 } else {
                     batch.columns().to_vec()
                 };
-                for (filling, array) in self.filling.iter_mut().zip(&arrays) {
-                    filling.bytes += array.get_array_memory_size();
-                    if filling.bytes > self.cache.largest {
-                        filling.chunks = vec![];
+                for (pending, array) in self.pending.iter_mut().zip(&arrays) {
+                    pending.bytes += array.get_array_memory_size();
+                    if pending.bytes > self.cache.max_column_bytes {
+                        pending.chunks = vec![];
                     } else {
-                        filling.chunks.push(array.clone());
+                        pending.chunks.push(array.clone());
                     }
                 }
                 Some(Ok((count, arrays)))
             }
             None => {
-                self.keep();
+                self.store_in_cache();
                 self.rows = None;
                 self.chunks = Some(0);
                 None
@@ -228,13 +228,13 @@ impl ColumnBatches {
         }
     }
 
-    fn keep(&mut self) {
-        for filling in self.filling.drain(..).filter(|f| f.bytes <= self.cache.largest) {
+    fn store_in_cache(&mut self) {
+        for pending in self.pending.drain(..).filter(|f| f.bytes <= self.cache.max_column_bytes) {
             // The size is at most `max_column_bytes`, which fits in a `u32`.
-            let bytes = u32::try_from(filling.bytes).unwrap_or(u32::MAX);
+            let bytes = u32::try_from(pending.bytes).unwrap_or(u32::MAX);
             let column =
-                CachedColumn { version: self.version, decoding: filling.decoding, chunks: filling.chunks, bytes };
-            self.cache.columns.insert(filling.key, Arc::new(column));
+                CachedColumn { version: self.version, decoding: pending.decoding, chunks: pending.chunks, bytes };
+            self.cache.columns.insert(pending.key, Arc::new(column));
         }
     }
 
@@ -243,8 +243,8 @@ impl ColumnBatches {
             .sources
             .iter()
             .map(|source| match source {
-                Source::Kept(column) => column.chunks.get(self.at).cloned(),
-                Source::Read(at) => read.get(*at).cloned(),
+                ColumnSource::Cached(column) => column.chunks.get(self.next_chunk).cloned(),
+                ColumnSource::Uncached(at) => read.get(*at).cloned(),
             })
             .collect::<Option<Vec<ArrayRef>>>()
             .ok_or_else(|| Error::internal("cached columns have different lengths"))?;
@@ -268,14 +268,14 @@ impl Iterator for ColumnBatches {
             Err(error) => return Some(Err(error)),
         };
         let batch = self.assemble(&read);
-        self.at += 1;
+        self.next_chunk += 1;
         Some(batch)
     }
 }
 
 /// Records the range in the read set for serializability checks, as an uncached scan would.
-fn note_read(view: &View, codec: &TableCodec, fragment: u32, plan: &ScanPlan) -> Result<()> {
+fn record_range_read(view: &View, codec: &TableCodec, fragment: u32, plan: &ScanPlan) -> Result<()> {
     let (lower, upper) = codec.range(fragment, plan.index, &plan.lower, &plan.upper)?;
-    view.note_range(lower, upper);
+    view.record_range_read(lower, upper);
     Ok(())
 }

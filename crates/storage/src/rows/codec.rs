@@ -14,7 +14,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// Payload prefix that indicates that the row key follows in the payload.
-const NAMED: [u8; 2] = [0xff; 2];
+const ROW_KEY_IN_PAYLOAD: [u8; 2] = [0xff; 2];
 
 /// Encoder and decoder for one table's rows, keys and index entries.
 pub struct TableCodec {
@@ -34,7 +34,7 @@ pub(crate) struct IndexCodec {
 }
 
 /// An encoded index entry.
-pub(crate) struct Entry {
+pub(crate) struct IndexEntry {
     pub(crate) key: Vec<u8>,
     pub(crate) payload: Vec<u8>,
     /// True if no other row may have the same values. The key then consists of the values only.
@@ -83,7 +83,7 @@ impl TableCodec {
 
     /// Returns the lock namespace for the keys of `index` (0 is the primary key). All fragments and sites of the table
     /// use the same namespace.
-    pub(crate) fn locks(&self, index: u16) -> u64 {
+    pub(crate) fn lock_namespace(&self, index: u16) -> u64 {
         u64::from(self.table.id.0) << 16 | u64::from(index)
     }
 
@@ -105,7 +105,7 @@ impl TableCodec {
 
     /// Returns the storage key of `row`.
     pub(crate) fn key_of(&self, fragment: u32, row: &[Value]) -> Result<Vec<u8>> {
-        self.check(row)?;
+        self.check_column_count(row)?;
         let mut key = key_prefix(fragment, 0);
         for (at, ty) in &self.key {
             encode_value(ty, &row[*at], false, &mut key)?;
@@ -113,7 +113,7 @@ impl TableCodec {
         Ok(key)
     }
 
-    fn check(&self, row: &[Value]) -> Result<()> {
+    fn check_column_count(&self, row: &[Value]) -> Result<()> {
         if row.len() == self.slots.len() {
             return Ok(());
         }
@@ -135,17 +135,23 @@ impl TableCodec {
             let columns = self.slots.iter().zip(&self.table.columns);
             columns.map(|((slot, ty), column)| reader.value(*slot, ty, &column.missing)).collect()
         };
-        decode().map_err(|e| self.named(e))
+        decode().map_err(|e| self.with_table_name(e))
     }
 
     /// Adds the table name to a decoding error.
-    pub(crate) fn named(&self, error: Error) -> Error {
+    pub(crate) fn with_table_name(&self, error: Error) -> Error {
         Error::new(error.kind(), format!("table {}: {}", self.table.name, error.message())).table(&self.table.name)
     }
 
     /// Encodes the index entry of the row whose storage key is `row_key`.
-    pub(crate) fn entry(&self, index: &IndexCodec, fragment: u32, row: &[Value], row_key: &[u8]) -> Result<Entry> {
-        self.check(row)?;
+    pub(crate) fn index_entry(
+        &self,
+        index: &IndexCodec,
+        fragment: u32,
+        row: &[Value],
+        row_key: &[u8],
+    ) -> Result<IndexEntry> {
+        self.check_column_count(row)?;
         let mut key = key_prefix(fragment, index.id);
         let prefix = key.len();
         let mut null = false;
@@ -156,27 +162,29 @@ impl TableCodec {
         // Omit the row key's prefix, which can be reconstructed from the entry's.
         let row_key = &row_key[prefix..];
         if index.unique && !null {
-            return Ok(Entry { key, payload: [&NAMED, row_key].concat(), exclusive: true });
+            return Ok(IndexEntry { key, payload: [&ROW_KEY_IN_PAYLOAD, row_key].concat(), exclusive: true });
         }
-        let at =
-            u16::try_from(key.len()).ok().filter(|at| at.to_le_bytes() != NAMED).ok_or_else(|| self.too_long(index))?;
+        let at = u16::try_from(key.len())
+            .ok()
+            .filter(|at| at.to_le_bytes() != ROW_KEY_IN_PAYLOAD)
+            .ok_or_else(|| self.entry_too_long_error(index))?;
         key.extend_from_slice(row_key);
-        Ok(Entry { key, payload: at.to_le_bytes().to_vec(), exclusive: false })
+        Ok(IndexEntry { key, payload: at.to_le_bytes().to_vec(), exclusive: false })
     }
 
-    fn too_long(&self, index: &IndexCodec) -> Error {
+    fn entry_too_long_error(&self, index: &IndexCodec) -> Error {
         Error::new(ErrorKind::ProgramLimit, format!("values are too long for index {:?}", index.name))
             .table(&self.table.name)
     }
 
     /// Returns the storage key of the row that an index entry points to.
-    pub(crate) fn row_of_entry(&self, fragment: u32, key: &[u8], payload: &[u8]) -> Result<Vec<u8>> {
-        let damaged = || self.named(corrupt("index entry"));
-        let (head, named) = payload.split_at_checked(2).ok_or_else(damaged)?;
-        let tail = if head == NAMED {
-            named
+    pub(crate) fn row_key_of_entry(&self, fragment: u32, key: &[u8], payload: &[u8]) -> Result<Vec<u8>> {
+        let corrupt_entry = || self.with_table_name(corrupt("index entry"));
+        let (head, inline_key) = payload.split_at_checked(2).ok_or_else(corrupt_entry)?;
+        let tail = if head == ROW_KEY_IN_PAYLOAD {
+            inline_key
         } else {
-            key.get(usize::from(u16::from_le_bytes([head[0], head[1]]))..).ok_or_else(damaged)?
+            key.get(usize::from(u16::from_le_bytes([head[0], head[1]]))..).ok_or_else(corrupt_entry)?
         };
         let mut row_key = key_prefix(fragment, 0);
         row_key.extend_from_slice(tail);
@@ -185,7 +193,12 @@ impl TableCodec {
 
     /// Returns the storage key of the unique index entry for `values`. Returns `None` if a value is NULL, because NULL
     /// equals no value.
-    pub(crate) fn unique_entry(&self, index: &IndexCodec, fragment: u32, values: &[Value]) -> Result<Option<Vec<u8>>> {
+    pub(crate) fn unique_entry_key(
+        &self,
+        index: &IndexCodec,
+        fragment: u32,
+        values: &[Value],
+    ) -> Result<Option<Vec<u8>>> {
         if values.len() != index.columns.len() {
             return Err(Error::internal(format!(
                 "wrong number of values ({}) for index {:?}",
@@ -217,7 +230,7 @@ impl TableCodec {
     }
 
     /// Builds the unique violation error for `row`.
-    pub(crate) fn duplicate(&self, index: Option<&IndexCodec>, row: &[Value]) -> Error {
+    pub(crate) fn unique_violation(&self, index: Option<&IndexCodec>, row: &[Value]) -> Error {
         let (name, columns) = match index {
             Some(index) => (index.name.as_str(), &index.columns),
             None => (self.table.primary_key.as_deref().unwrap_or("row id"), &self.key),

@@ -16,16 +16,16 @@ use atoll_model::{Error, Result, SqlType, UNCONSTRAINED_SCALE, Value, text};
 use std::sync::Arc;
 
 /// Initial buffer capacity per text or binary value, in bytes. The buffers grow as needed.
-const TEXT_GUESS: usize = 16;
+const ESTIMATED_TEXT_BYTES: usize = 16;
 
 /// A builder for one Arrow column.
-pub(crate) struct Column {
-    target: Target,
+pub(crate) struct ColumnBuilder {
+    builder: TypedBuilder,
     /// The encoded value for rows that were written before the column was added.
     missing: Option<Vec<u8>>,
 }
 
-enum Target {
+enum TypedBuilder {
     Bool(BooleanBuilder),
     Int2(Int16Builder),
     Int4(Int32Builder),
@@ -39,11 +39,11 @@ enum Target {
     Time(Time64MicrosecondBuilder),
     Timestamp(TimestampMicrosecondBuilder),
     Interval(IntervalMonthDayNanoBuilder),
-    List { field: Arc<Field>, item: Box<Target>, ends: Vec<i32>, nulls: NullBufferBuilder },
+    List { field: Arc<Field>, item: Box<TypedBuilder>, ends: Vec<i32>, nulls: NullBufferBuilder },
 }
 
-impl Column {
-    pub(crate) fn new(ty: &SqlType, missing: &Value, rows: usize) -> Result<Column> {
+impl ColumnBuilder {
+    pub(crate) fn new(ty: &SqlType, missing: &Value, rows: usize) -> Result<ColumnBuilder> {
         let missing = if missing.is_null() {
             None
         } else {
@@ -55,20 +55,20 @@ impl Column {
                 Cell::Null | Cell::Missing => None,
             }
         };
-        Ok(Column { target: Target::new(ty, rows)?, missing })
+        Ok(ColumnBuilder { builder: TypedBuilder::new(ty, rows)?, missing })
     }
 
     #[inline]
     pub(crate) fn push(&mut self, cell: Cell<'_>) -> Result<()> {
         match cell {
-            Cell::Bytes(bytes) => self.target.push(Some(bytes)),
-            Cell::Null => self.target.push(None),
-            Cell::Missing => self.target.push(self.missing.as_deref()),
+            Cell::Bytes(bytes) => self.builder.push(Some(bytes)),
+            Cell::Null => self.builder.push(None),
+            Cell::Missing => self.builder.push(self.missing.as_deref()),
         }
     }
 
     pub(crate) fn finish(&mut self) -> Result<ArrayRef> {
-        self.target.finish()
+        self.builder.finish()
     }
 }
 
@@ -88,21 +88,21 @@ macro_rules! scalar {
     };
 }
 
-impl Target {
-    fn new(ty: &SqlType, rows: usize) -> Result<Target> {
+impl TypedBuilder {
+    fn new(ty: &SqlType, rows: usize) -> Result<TypedBuilder> {
         Ok(match ty {
-            SqlType::Bool => Target::Bool(BooleanBuilder::with_capacity(rows)),
-            SqlType::Int2 => Target::Int2(Int16Builder::with_capacity(rows)),
-            SqlType::Int4 => Target::Int4(Int32Builder::with_capacity(rows)),
-            SqlType::Int8 => Target::Int8(Int64Builder::with_capacity(rows)),
-            SqlType::Float4 => Target::Float4(Float32Builder::with_capacity(rows)),
-            SqlType::Float8 => Target::Float8(Float64Builder::with_capacity(rows)),
+            SqlType::Bool => TypedBuilder::Bool(BooleanBuilder::with_capacity(rows)),
+            SqlType::Int2 => TypedBuilder::Int2(Int16Builder::with_capacity(rows)),
+            SqlType::Int4 => TypedBuilder::Int4(Int32Builder::with_capacity(rows)),
+            SqlType::Int8 => TypedBuilder::Int8(Int64Builder::with_capacity(rows)),
+            SqlType::Float4 => TypedBuilder::Float4(Float32Builder::with_capacity(rows)),
+            SqlType::Float8 => TypedBuilder::Float8(Float64Builder::with_capacity(rows)),
             SqlType::Numeric(limits) => {
                 let (precision, scale) = limits.unwrap_or((38, UNCONSTRAINED_SCALE));
                 let builder = Decimal128Builder::with_capacity(rows)
                     .with_precision_and_scale(precision, scale)
                     .map_err(|e| Error::internal(e.to_string()))?;
-                Target::Numeric(builder)
+                TypedBuilder::Numeric(builder)
             }
             SqlType::Text
             | SqlType::Varchar(_)
@@ -110,22 +110,22 @@ impl Target {
             | SqlType::Uuid
             | SqlType::Json
             | SqlType::Jsonb
-            | SqlType::Inet => Target::Text(StringBuilder::with_capacity(rows, rows * TEXT_GUESS)),
-            SqlType::Bytea => Target::Bytea(BinaryBuilder::with_capacity(rows, rows * TEXT_GUESS)),
-            SqlType::Date => Target::Date(Date32Builder::with_capacity(rows)),
-            SqlType::Time(_) => Target::Time(Time64MicrosecondBuilder::with_capacity(rows)),
-            SqlType::Timestamp(_) => Target::Timestamp(TimestampMicrosecondBuilder::with_capacity(rows)),
+            | SqlType::Inet => TypedBuilder::Text(StringBuilder::with_capacity(rows, rows * ESTIMATED_TEXT_BYTES)),
+            SqlType::Bytea => TypedBuilder::Bytea(BinaryBuilder::with_capacity(rows, rows * ESTIMATED_TEXT_BYTES)),
+            SqlType::Date => TypedBuilder::Date(Date32Builder::with_capacity(rows)),
+            SqlType::Time(_) => TypedBuilder::Time(Time64MicrosecondBuilder::with_capacity(rows)),
+            SqlType::Timestamp(_) => TypedBuilder::Timestamp(TimestampMicrosecondBuilder::with_capacity(rows)),
             SqlType::TimestampTz(_) => {
-                Target::Timestamp(TimestampMicrosecondBuilder::with_capacity(rows).with_data_type(ty.arrow()))
+                TypedBuilder::Timestamp(TimestampMicrosecondBuilder::with_capacity(rows).with_data_type(ty.arrow()))
             }
-            SqlType::Interval => Target::Interval(IntervalMonthDayNanoBuilder::with_capacity(rows)),
+            SqlType::Interval => TypedBuilder::Interval(IntervalMonthDayNanoBuilder::with_capacity(rows)),
             SqlType::Array(item) => {
                 let DataType::List(field) = ty.arrow() else {
                     return Err(Error::internal("array type does not map to an Arrow list"));
                 };
-                Target::List {
+                TypedBuilder::List {
                     field,
-                    item: Box::new(Target::new(item, rows)?),
+                    item: Box::new(TypedBuilder::new(item, rows)?),
                     ends: vec![0],
                     nulls: NullBufferBuilder::new(rows),
                 }
@@ -136,20 +136,20 @@ impl Target {
     #[inline]
     fn push(&mut self, bytes: Option<&[u8]>) -> Result<()> {
         match self {
-            Target::Bool(b) => scalar!(b, bytes, |x| fixed::<1>(x).map(|x| x[0] != 0)),
-            Target::Int2(b) => scalar!(b, bytes, |x| fixed(x).map(i16::from_le_bytes)),
-            Target::Int4(b) => scalar!(b, bytes, |x| fixed(x).map(i32::from_le_bytes)),
-            Target::Int8(b) => scalar!(b, bytes, |x| fixed(x).map(i64::from_le_bytes)),
-            Target::Float4(b) => scalar!(b, bytes, |x| fixed(x).map(f32::from_le_bytes)),
-            Target::Float8(b) => scalar!(b, bytes, |x| fixed(x).map(f64::from_le_bytes)),
-            Target::Numeric(b) => scalar!(b, bytes, numeric),
-            Target::Text(b) => scalar!(b, bytes, utf8),
-            Target::Bytea(b) => scalar!(b, bytes, Ok::<_, Error>),
-            Target::Date(b) => scalar!(b, bytes, |x| fixed(x).map(i32::from_le_bytes)),
-            Target::Time(b) => scalar!(b, bytes, |x| fixed(x).map(i64::from_le_bytes)),
-            Target::Timestamp(b) => scalar!(b, bytes, |x| fixed(x).map(i64::from_le_bytes)),
-            Target::Interval(b) => scalar!(b, bytes, |x| utf8(x).and_then(interval)),
-            Target::List { item, ends, nulls, .. } => {
+            TypedBuilder::Bool(b) => scalar!(b, bytes, |x| fixed::<1>(x).map(|x| x[0] != 0)),
+            TypedBuilder::Int2(b) => scalar!(b, bytes, |x| fixed(x).map(i16::from_le_bytes)),
+            TypedBuilder::Int4(b) => scalar!(b, bytes, |x| fixed(x).map(i32::from_le_bytes)),
+            TypedBuilder::Int8(b) => scalar!(b, bytes, |x| fixed(x).map(i64::from_le_bytes)),
+            TypedBuilder::Float4(b) => scalar!(b, bytes, |x| fixed(x).map(f32::from_le_bytes)),
+            TypedBuilder::Float8(b) => scalar!(b, bytes, |x| fixed(x).map(f64::from_le_bytes)),
+            TypedBuilder::Numeric(b) => scalar!(b, bytes, numeric),
+            TypedBuilder::Text(b) => scalar!(b, bytes, utf8),
+            TypedBuilder::Bytea(b) => scalar!(b, bytes, Ok::<_, Error>),
+            TypedBuilder::Date(b) => scalar!(b, bytes, |x| fixed(x).map(i32::from_le_bytes)),
+            TypedBuilder::Time(b) => scalar!(b, bytes, |x| fixed(x).map(i64::from_le_bytes)),
+            TypedBuilder::Timestamp(b) => scalar!(b, bytes, |x| fixed(x).map(i64::from_le_bytes)),
+            TypedBuilder::Interval(b) => scalar!(b, bytes, |x| utf8(x).and_then(interval)),
+            TypedBuilder::List { item, ends, nulls, .. } => {
                 let mut count = 0i32;
                 let mut rest = bytes.unwrap_or_default();
                 while let Some(element) = next_element(&mut rest)? {
@@ -166,20 +166,20 @@ impl Target {
 
     fn finish(&mut self) -> Result<ArrayRef> {
         Ok(match self {
-            Target::Bool(b) => Arc::new(b.finish()),
-            Target::Int2(b) => Arc::new(b.finish()),
-            Target::Int4(b) => Arc::new(b.finish()),
-            Target::Int8(b) => Arc::new(b.finish()),
-            Target::Float4(b) => Arc::new(b.finish()),
-            Target::Float8(b) => Arc::new(b.finish()),
-            Target::Numeric(b) => Arc::new(b.finish()),
-            Target::Text(b) => Arc::new(b.finish()),
-            Target::Bytea(b) => Arc::new(b.finish()),
-            Target::Date(b) => Arc::new(b.finish()),
-            Target::Time(b) => Arc::new(b.finish()),
-            Target::Timestamp(b) => Arc::new(b.finish()),
-            Target::Interval(b) => Arc::new(b.finish()),
-            Target::List { field, item, ends, nulls } => {
+            TypedBuilder::Bool(b) => Arc::new(b.finish()),
+            TypedBuilder::Int2(b) => Arc::new(b.finish()),
+            TypedBuilder::Int4(b) => Arc::new(b.finish()),
+            TypedBuilder::Int8(b) => Arc::new(b.finish()),
+            TypedBuilder::Float4(b) => Arc::new(b.finish()),
+            TypedBuilder::Float8(b) => Arc::new(b.finish()),
+            TypedBuilder::Numeric(b) => Arc::new(b.finish()),
+            TypedBuilder::Text(b) => Arc::new(b.finish()),
+            TypedBuilder::Bytea(b) => Arc::new(b.finish()),
+            TypedBuilder::Date(b) => Arc::new(b.finish()),
+            TypedBuilder::Time(b) => Arc::new(b.finish()),
+            TypedBuilder::Timestamp(b) => Arc::new(b.finish()),
+            TypedBuilder::Interval(b) => Arc::new(b.finish()),
+            TypedBuilder::List { field, item, ends, nulls } => {
                 let offsets = OffsetBuffer::new(std::mem::replace(ends, vec![0]).into());
                 let array = ListArray::try_new(field.clone(), offsets, item.finish()?, nulls.finish())
                     .map_err(|e| Error::internal(e.to_string()))?;

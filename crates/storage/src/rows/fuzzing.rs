@@ -23,9 +23,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// A generator that derives its choices from input bytes. When the input is exhausted, it makes the simplest choices.
-struct Draw<'a>(&'a [u8]);
+struct Generator<'a>(&'a [u8]);
 
-impl Draw<'_> {
+impl Generator<'_> {
     fn byte(&mut self) -> u8 {
         let Some((first, rest)) = self.0.split_first() else { return 0 };
         self.0 = rest;
@@ -40,8 +40,8 @@ impl Draw<'_> {
         std::array::from_fn(|_| self.byte())
     }
 
-    fn bytes(&mut self, most: usize) -> Vec<u8> {
-        (0..self.below(most + 1)).map(|_| self.byte()).collect()
+    fn bytes(&mut self, max_len: usize) -> Vec<u8> {
+        (0..self.below(max_len + 1)).map(|_| self.byte()).collect()
     }
 
     /// Generates an integer that is small, near a limit of the range, or arbitrary.
@@ -145,7 +145,7 @@ impl Draw<'_> {
     }
 
     /// Simulates file corruption by flipping bits, overwriting, truncating, inserting or deleting bytes.
-    fn damage(&mut self, bytes: &mut Vec<u8>) {
+    fn mutate(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..=self.below(3) {
             let at = usize::from(u16::from_be_bytes(self.array())) % (bytes.len() + 1);
             match self.below(5) {
@@ -187,7 +187,7 @@ fn order(a: &Value, b: &Value) -> Ordering {
 }
 
 /// Returns the element at index `at` of an Arrow array of type `ty`.
-fn of_array(ty: &SqlType, array: &ArrayRef, at: usize) -> Value {
+fn value_at(ty: &SqlType, array: &ArrayRef, at: usize) -> Value {
     if array.is_null(at) {
         return Value::Null;
     }
@@ -217,7 +217,7 @@ fn of_array(ty: &SqlType, array: &ArrayRef, at: usize) -> Value {
         SqlType::Interval => unreachable!("intervals are never generated"),
         SqlType::Array(item) => {
             let items = array.as_list::<i32>().value(at);
-            Value::Array((0..items.len()).map(|at| of_array(item, &items, at)).collect())
+            Value::Array((0..items.len()).map(|at| value_at(item, &items, at)).collect())
         }
     }
 }
@@ -258,14 +258,14 @@ fn codec(columns: &[(u16, SqlType)], indexes: Vec<Index>) -> TableCodec {
 /// - Rows round-trip.
 /// - Decoding a corrupt row returns values of the right type or `DataCorrupted`. It never panics or reads past the row.
 /// - Decoding to Arrow and decoding to values agree, including on whether the row is corrupt.
-pub fn rows(data: &[u8]) {
-    let mut draw = Draw(data);
+pub fn row_encoding_properties_hold(data: &[u8]) {
+    let mut generator = Generator(data);
     let mut columns: Vec<(u16, SqlType)> = vec![];
-    for _ in 0..=draw.below(9) {
-        let slot = columns.last().map_or(0, |(slot, _)| slot + 1) + draw.below(3) as u16;
-        columns.push((slot, draw.sql_type()));
+    for _ in 0..=generator.below(9) {
+        let slot = columns.last().map_or(0, |(slot, _)| slot + 1) + generator.below(3) as u16;
+        columns.push((slot, generator.sql_type()));
     }
-    let row: Row = columns.iter().map(|(_, ty)| draw.value(ty, true)).collect();
+    let row: Row = columns.iter().map(|(_, ty)| generator.value(ty, true)).collect();
     let mut stored = vec![];
     encode_row(&columns, &row, &mut stored).expect("values should match the column types");
 
@@ -287,7 +287,7 @@ pub fn rows(data: &[u8]) {
 
     // Trailing bytes must be ignored, and a truncated row must never yield wrong values.
     let longer = [&stored[..], &[0xa5; 9]].concat();
-    let cut = &stored[..usize::from(u16::from_be_bytes(draw.array())) % (stored.len() + 1)];
+    let cut = &stored[..usize::from(u16::from_be_bytes(generator.array())) % (stored.len() + 1)];
     for (bytes, whole) in [(&longer[..], true), (cut, false)] {
         let Ok(reader) = RowReader::new(bytes) else {
             assert!(!whole);
@@ -301,13 +301,13 @@ pub fn rows(data: &[u8]) {
         }
     }
 
-    draw.damage(&mut stored);
-    damaged_row(&columns, &stored);
-    damaged_row(&columns, draw.0);
+    generator.mutate(&mut stored);
+    check_corrupt_row(&columns, &stored);
+    check_corrupt_row(&columns, generator.0);
 }
 
 /// Decodes arbitrary bytes through every read path and checks that the results agree.
-fn damaged_row(columns: &[(u16, SqlType)], stored: &[u8]) {
+fn check_corrupt_row(columns: &[(u16, SqlType)], stored: &[u8]) {
     let codec = codec(columns, vec![]);
     let values = codec.decode(stored);
     if let Err(error) = &values {
@@ -319,8 +319,8 @@ fn damaged_row(columns: &[(u16, SqlType)], stored: &[u8]) {
         let arrow = batch.push(stored).and_then(|()| batch.finish());
         match (value, arrow) {
             (Ok(value), Ok(arrow)) => {
-                let carried = of_array(ty, arrow.column(0), 0);
-                assert!(same(&value, &carried), "{ty}: {value:?} is {carried:?} in Arrow");
+                let from_arrow = value_at(ty, arrow.column(0), 0);
+                assert!(same(&value, &from_arrow), "{ty}: {value:?} is {from_arrow:?} in Arrow");
                 // Any decoded value can be formatted as text and encoded as a key.
                 text::to_text(ty, &value);
                 encode_value(ty, &value, true, &mut vec![]).expect("the value should match its type");
@@ -338,12 +338,13 @@ fn damaged_row(columns: &[(u16, SqlType)], stored: &[u8]) {
 /// - No key is a proper prefix of another.
 /// - An encoded range contains exactly the keys within its bounds.
 /// - An index entry resolves to its row. A corrupt entry yields `DataCorrupted` or an arbitrary key.
-pub fn keys(data: &[u8]) {
-    let mut draw = Draw(data);
-    let nullable = draw.below(2) == 1;
-    let types: Vec<(usize, SqlType)> = (0..=draw.below(3)).map(|at| (at, draw.sql_type())).collect();
-    let tuple = |draw: &mut Draw<'_>| -> Row { types.iter().map(|(_, ty)| draw.value(ty, nullable)).collect() };
-    let prefix = key_prefix(u32::from_be_bytes(draw.array()), u16::from_be_bytes(draw.array()));
+pub fn key_encoding_properties_hold(data: &[u8]) {
+    let mut generator = Generator(data);
+    let nullable = generator.below(2) == 1;
+    let types: Vec<(usize, SqlType)> = (0..=generator.below(3)).map(|at| (at, generator.sql_type())).collect();
+    let tuple =
+        |generator: &mut Generator<'_>| -> Row { types.iter().map(|(_, ty)| generator.value(ty, nullable)).collect() };
+    let prefix = key_prefix(u32::from_be_bytes(generator.array()), u16::from_be_bytes(generator.array()));
     let encode = |values: &[Value]| {
         let mut out = prefix.clone();
         for ((_, ty), value) in types.iter().zip(values) {
@@ -355,11 +356,11 @@ pub fn keys(data: &[u8]) {
         a.iter().zip(b).map(|(a, b)| order(a, b)).find(|o| o.is_ne()).unwrap_or(Ordering::Equal)
     };
 
-    let mut tuples: Vec<Row> = (0..4).map(|_| tuple(&mut draw)).collect();
+    let mut tuples: Vec<Row> = (0..4).map(|_| tuple(&mut generator)).collect();
     // Add a tuple that differs from the first in at most one column.
     let mut near = tuples[0].clone();
-    let at = draw.below(types.len());
-    near[at] = draw.value(&types[at].1, nullable);
+    let at = generator.below(types.len());
+    near[at] = generator.value(&types[at].1, nullable);
     tuples.push(near);
     let encoded: Vec<Vec<u8>> = tuples.iter().map(|t| encode(t)).collect();
     for (a, key_a) in tuples.iter().zip(&encoded) {
@@ -374,8 +375,8 @@ pub fn keys(data: &[u8]) {
     }
 
     let mut bound = |values: &Row| {
-        let values = values[..=draw.below(types.len())].to_vec();
-        match draw.below(5) {
+        let values = values[..=generator.below(types.len())].to_vec();
+        match generator.below(5) {
             0 => Bound::Unbounded,
             1 | 2 => Bound::Included(values),
             _ => Bound::Excluded(values),
@@ -399,34 +400,35 @@ pub fn keys(data: &[u8]) {
         let inside = *key >= from && to.as_ref().is_none_or(|to| key < to);
         assert_eq!(inside, above && below, "{types:?}: {values:?} in {lower:?}..{upper:?}");
     }
-    entries(&mut draw);
+    check_index_entries(&mut generator);
 }
 
 /// Checks the entries of an index on all columns of a table whose primary key is the first column.
-fn entries(draw: &mut Draw<'_>) {
-    let columns: Vec<(u16, SqlType)> = (0..=draw.below(3) as u16).map(|slot| (slot, draw.sql_type())).collect();
+fn check_index_entries(generator: &mut Generator<'_>) {
+    let columns: Vec<(u16, SqlType)> =
+        (0..=generator.below(3) as u16).map(|slot| (slot, generator.sql_type())).collect();
     let index = Index {
         id: IndexId(1),
         name: "i".into(),
         columns: columns.iter().map(|(slot, _)| ColumnId(*slot)).collect(),
-        unique: draw.below(2) == 1,
+        unique: generator.below(2) == 1,
         constraint: false,
     };
     let codec = codec(&columns, vec![index]);
-    let mut row: Row = columns.iter().map(|(_, ty)| draw.value(ty, true)).collect();
-    row[0] = draw.value(&columns[0].1, false);
+    let mut row: Row = columns.iter().map(|(_, ty)| generator.value(ty, true)).collect();
+    row[0] = generator.value(&columns[0].1, false);
     let row_key = codec.key_of(7, &row).expect("the row should match the table");
     let index = codec.index(1).expect("the index should exist");
-    let Ok(entry) = codec.entry(index, 7, &row, &row_key) else {
+    let Ok(entry) = codec.index_entry(index, 7, &row, &row_key) else {
         // The values are too long for an index entry.
         return;
     };
-    assert_eq!(codec.row_of_entry(7, &entry.key, &entry.payload).ok().as_ref(), Some(&row_key));
+    assert_eq!(codec.row_key_of_entry(7, &entry.key, &entry.payload).ok().as_ref(), Some(&row_key));
     assert_eq!(entry.exclusive, index.unique && !row.iter().any(Value::is_null));
     let (mut key, mut payload) = (entry.key, entry.payload);
-    draw.damage(&mut key);
-    draw.damage(&mut payload);
-    if let Err(error) = codec.row_of_entry(7, &key, &payload) {
+    generator.mutate(&mut key);
+    generator.mutate(&mut payload);
+    if let Err(error) = codec.row_key_of_entry(7, &key, &payload) {
         assert_eq!(error.kind(), ErrorKind::DataCorrupted);
     }
 }
@@ -438,21 +440,21 @@ mod tests {
     /// Returns the proptest configuration. `PROPTEST_CASES` overrides the number of cases. A failure prints the minimal
     /// input and how to reproduce it.
     fn cases(default: u32) -> ProptestConfig {
-        let asked = std::env::var("PROPTEST_CASES").ok().and_then(|n| n.parse().ok());
-        ProptestConfig::with_cases(asked.unwrap_or(default))
+        let configured = std::env::var("PROPTEST_CASES").ok().and_then(|n| n.parse().ok());
+        ProptestConfig::with_cases(configured.unwrap_or(default))
     }
 
     proptest! {
         #![proptest_config(cases(4_000))]
 
         #[test]
-        fn rows(data in prop::collection::vec(any::<u8>(), 0..400)) {
-            super::rows(&data);
+        fn row_encoding_properties_hold(data in prop::collection::vec(any::<u8>(), 0..400)) {
+            super::row_encoding_properties_hold(&data);
         }
 
         #[test]
-        fn keys(data in prop::collection::vec(any::<u8>(), 0..400)) {
-            super::keys(&data);
+        fn key_encoding_properties_hold(data in prop::collection::vec(any::<u8>(), 0..400)) {
+            super::key_encoding_properties_hold(&data);
         }
     }
 }

@@ -41,11 +41,11 @@ pub fn encode_value(ty: &SqlType, value: &Value, nullable: bool, out: &mut Vec<u
         (SqlType::Float8, Value::Float8(v)) => out.extend_from_slice(&float64(*v)),
         (SqlType::Numeric(limits), Value::Numeric(v, scale)) => {
             let wanted = limits.map_or(UNCONSTRAINED_SCALE, |(_, s)| s);
-            let v = at_scale(*v, *scale, wanted).ok_or_else(|| mismatch(ty, value))?;
+            let v = rescale_exact(*v, *scale, wanted).ok_or_else(|| mismatch(ty, value))?;
             out.extend_from_slice(&((v as u128) ^ (1 << 127)).to_be_bytes());
         }
-        (ty, Value::Text(v)) if ty.has_text_values() && *ty != SqlType::Interval => escaped(v.as_bytes(), out),
-        (SqlType::Bytea, Value::Bytea(v)) => escaped(v, out),
+        (ty, Value::Text(v)) if ty.has_text_values() && *ty != SqlType::Interval => write_escaped(v.as_bytes(), out),
+        (SqlType::Bytea, Value::Bytea(v)) => write_escaped(v, out),
         (SqlType::Date, Value::Date(v)) => out.extend_from_slice(&flip32(*v)),
         (SqlType::Time(_), Value::Time(v))
         | (SqlType::Timestamp(_), Value::Timestamp(v))
@@ -70,7 +70,7 @@ fn integer<T: TryFrom<i64>>(ty: &SqlType, value: &Value) -> Result<T> {
 }
 
 /// Rescales the decimal mantissa `value` from `scale` to `wanted`. Returns `None` on overflow or loss of digits.
-pub(crate) fn at_scale(value: i128, scale: i8, wanted: i8) -> Option<i128> {
+pub(crate) fn rescale_exact(value: i128, scale: i8, wanted: i8) -> Option<i128> {
     if scale == wanted {
         return Some(value);
     }
@@ -103,7 +103,7 @@ fn float64(v: f64) -> [u8; 8] {
 }
 
 /// Appends `bytes`, escaping `00` as `00 FF`, followed by the terminator `00 01`.
-fn escaped(bytes: &[u8], out: &mut Vec<u8>) {
+fn write_escaped(bytes: &[u8], out: &mut Vec<u8>) {
     for part in bytes.split_inclusive(|b| *b == 0) {
         out.extend_from_slice(part);
         if part.last() == Some(&0) {

@@ -59,7 +59,7 @@ pub struct RowBatches {
     rows: Option<View>,
     scan: Scan,
     builder: BatchBuilder,
-    left: usize,
+    remaining: usize,
 }
 
 impl TableCodec {
@@ -101,11 +101,11 @@ impl TableCodec {
 
     pub(super) fn scan_view(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<RowBatches> {
         let (lower, upper) = self.range(fragment, plan.index, &plan.lower, &plan.upper)?;
-        let left = plan.limit.unwrap_or(usize::MAX);
-        let builder = BatchBuilder::new(self, &plan.columns, plan.batch_size.clamp(1, 1 << 20).min(left.max(1)))?;
+        let remaining = plan.limit.unwrap_or(usize::MAX);
+        let builder = BatchBuilder::new(self, &plan.columns, plan.batch_size.clamp(1, 1 << 20).min(remaining.max(1)))?;
         let scan = view.scan(as_bytes(&lower), as_bytes(&upper), plan.reverse);
         let rows = (plan.index != 0 && !builder.counts_only()).then(|| view.clone());
-        Ok(RowBatches { codec: self.clone(), fragment, rows, scan, builder, left })
+        Ok(RowBatches { codec: self.clone(), fragment, rows, scan, builder, remaining })
     }
 }
 
@@ -115,13 +115,13 @@ fn as_bytes(bound: &Bound<fjall::Slice>) -> Bound<&[u8]> {
 
 impl RowBatches {
     fn fill(&mut self) -> Result<()> {
-        while self.left > 0 && !self.builder.is_full() {
+        while self.remaining > 0 && !self.builder.is_full() {
             let Some(entry) = self.scan.next() else {
-                self.left = 0;
+                self.remaining = 0;
                 break;
             };
             let (key, stored) = entry?;
-            self.left -= 1;
+            self.remaining -= 1;
             if self.builder.counts_only() {
                 self.builder.count();
                 continue;
@@ -129,7 +129,7 @@ impl RowBatches {
             match &self.rows {
                 None => self.builder.push(stored.payload())?,
                 Some(rows) => {
-                    let row_key = self.codec.row_of_entry(self.fragment, &key, stored.payload())?;
+                    let row_key = self.codec.row_key_of_entry(self.fragment, &key, stored.payload())?;
                     let row = rows.get(&row_key)?.ok_or_else(|| corrupt("index entry without row"))?;
                     self.builder.push(row.payload())?;
                 }
@@ -144,11 +144,11 @@ impl Iterator for RowBatches {
 
     fn next(&mut self) -> Option<Self::Item> {
         if let Err(error) = self.fill() {
-            self.left = 0;
+            self.remaining = 0;
             // Discard the partial batch, so that no rows are returned after the error.
             let _ = self.builder.finish();
-            return Some(Err(self.codec.named(error)));
+            return Some(Err(self.codec.with_table_name(error)));
         }
-        (!self.builder.is_empty()).then(|| self.builder.finish().map_err(|e| self.codec.named(e)))
+        (!self.builder.is_empty()).then(|| self.builder.finish().map_err(|e| self.codec.with_table_name(e)))
     }
 }

@@ -12,11 +12,11 @@
 //! Invariant: decoding arbitrary bytes returns a value or `DataCorrupted` and never panics. Property tests and fuzzing
 //! check this.
 
-use super::key::at_scale;
+use super::key::rescale_exact;
 use atoll_model::{Error, ErrorKind, Result, SqlType, UNCONSTRAINED_SCALE, Value};
 
 const VERSION: u8 = 1;
-const HEADER: usize = 3;
+const HEADER_LEN: usize = 3;
 
 /// A row encoder with reusable buffers.
 #[derive(Default)]
@@ -51,19 +51,19 @@ impl RowEncoder {
         for ((slot, ty), value) in slots.iter().zip(row) {
             let slot = usize::from(*slot);
             // Slots without a column are empty.
-            self.ends.resize(slot, end_of(&self.data)?);
+            self.ends.resize(slot, end_offset(&self.data)?);
             encode_cell(ty, value, &mut self.data)?;
             if !value.is_null() {
                 self.present[slot / 8] |= 1 << (slot % 8);
             }
-            self.ends.push(end_of(&self.data)?);
+            self.ends.push(end_offset(&self.data)?);
         }
         let width: u8 = match self.data.len() {
             0..=0xff => 1,
             0x100..=0xffff => 2,
             _ => 4,
         };
-        out.reserve(HEADER + self.present.len() + count * usize::from(width) + self.data.len());
+        out.reserve(HEADER_LEN + self.present.len() + count * usize::from(width) + self.data.len());
         out.push((VERSION << 4) | width);
         out.extend_from_slice(&(count as u16).to_le_bytes());
         out.extend_from_slice(&self.present);
@@ -94,7 +94,7 @@ pub fn encode_row(slots: &[(u16, SqlType)], row: &[Value], out: &mut Vec<u8>) ->
     RowEncoder::default().encode(slots, row, out)
 }
 
-fn end_of(data: &[u8]) -> Result<u32> {
+fn end_offset(data: &[u8]) -> Result<u32> {
     u32::try_from(data.len()).map_err(|_| Error::new(ErrorKind::ProgramLimit, "row is larger than 4 GiB"))
 }
 
@@ -109,7 +109,7 @@ fn encode_cell(ty: &SqlType, value: &Value, out: &mut Vec<u8>) -> Result<()> {
         (SqlType::Float8, Value::Float8(v)) => out.extend_from_slice(&v.to_le_bytes()),
         (SqlType::Numeric(limits), Value::Numeric(v, scale)) => {
             let wanted = limits.map_or(UNCONSTRAINED_SCALE, |(_, s)| s);
-            let v = at_scale(*v, *scale, wanted).ok_or_else(|| mismatch(ty, value))?;
+            let v = rescale_exact(*v, *scale, wanted).ok_or_else(|| mismatch(ty, value))?;
             // Use 8 bytes instead of 16 if the value fits, as nearly all do.
             match i64::try_from(v) {
                 Ok(v) => out.extend_from_slice(&v.to_le_bytes()),
@@ -129,7 +129,7 @@ fn encode_cell(ty: &SqlType, value: &Value, out: &mut Vec<u8>) -> Result<()> {
                 out.extend_from_slice(&u32::MAX.to_le_bytes());
                 if !value.is_null() {
                     encode_cell(item, value, out)?;
-                    let length = end_of(&out[at + 4..])?;
+                    let length = end_offset(&out[at + 4..])?;
                     out[at..at + 4].copy_from_slice(&length.to_le_bytes());
                 }
             }
@@ -170,7 +170,7 @@ impl<'a> RowReader<'a> {
     /// # Errors
     /// Returns `DataCorrupted` if the header is invalid or truncated.
     pub fn new(bytes: &'a [u8]) -> Result<Self> {
-        let (header, rest) = bytes.split_at_checked(HEADER).ok_or_else(|| corrupt("header"))?;
+        let (header, rest) = bytes.split_at_checked(HEADER_LEN).ok_or_else(|| corrupt("header"))?;
         let width = usize::from(header[0] & 0xf);
         if header[0] >> 4 != VERSION || !matches!(width, 1 | 2 | 4) {
             return Err(corrupt("version"));
@@ -223,8 +223,8 @@ impl<'a> RowReader<'a> {
     }
 }
 
-pub(crate) fn corrupt(what: &str) -> Error {
-    Error::new(ErrorKind::DataCorrupted, format!("stored row is corrupted ({what})"))
+pub(crate) fn corrupt(part: &str) -> Error {
+    Error::new(ErrorKind::DataCorrupted, format!("stored row is corrupted ({part})"))
 }
 
 #[inline]

@@ -5,7 +5,7 @@
 //! checked against committed data only. The caller must lock the rows that it updates or deletes
 //! ([`TableCodec::lock_rows`]).
 
-use super::codec::{Entry, IndexCodec, TableCodec};
+use super::codec::{IndexCodec, IndexEntry, TableCodec};
 use super::key::describe;
 use super::row::{RowEncoder, corrupt};
 use crate::kv::{Isolation, LockMode, LockWait, Space, Txn};
@@ -14,14 +14,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// Length of the fragment and index prefix of a storage key. Locks are taken on the rest of the key.
-pub(super) const PREFIX: usize = 6;
+pub(super) const KEY_PREFIX_LEN: usize = 6;
 
 /// Minimum number of new keys in one call for which they are locked in bulk and checked with a single scan.
-const MANY: usize = 32;
+const BULK_KEY_THRESHOLD: usize = 32;
 
 /// The transaction, replica and lock wait policy for a write.
 #[derive(Clone, Copy)]
-pub struct At<'a> {
+pub struct WriteContext<'a> {
     /// The transaction.
     pub txn: &'a Txn,
     /// The site's key space.
@@ -60,7 +60,7 @@ pub struct Locked {
 }
 
 /// A row that is about to be written.
-struct Incoming<'a> {
+struct PendingRow<'a> {
     row: &'a Row,
     key: Vec<u8>,
     /// The row that it replaces.
@@ -75,12 +75,12 @@ impl TableCodec {
     /// # Errors
     /// Returns `LockTimeout`, `Deadlock` or `SerializationFailure` on a conflict, and `DataCorrupted` or `Io` if the
     /// read fails.
-    pub async fn lock_rows(&self, at: At<'_>, keys: &[Vec<Value>], mode: LockMode) -> Result<Vec<Locked>> {
-        let At { txn, space, fragment, wait } = at;
+    pub async fn lock_rows(&self, at: WriteContext<'_>, keys: &[Vec<Value>], mode: LockMode) -> Result<Vec<Locked>> {
+        let WriteContext { txn, space, fragment, wait } = at;
         let mut found = Vec::with_capacity(keys.len());
         for values in keys {
             let key = self.row_key(fragment, values)?;
-            if !txn.lock(self.locks(0), &key[PREFIX..], mode, wait).await? {
+            if !txn.lock(self.lock_namespace(0), &key[KEY_PREFIX_LEN..], mode, wait).await? {
                 found.push(Locked { locked: false, row: None, changed: false });
                 continue;
             }
@@ -95,41 +95,47 @@ impl TableCodec {
     ///
     /// # Errors
     /// See [`TableCodec::lock_rows`].
-    pub async fn find_unique(&self, at: At<'_>, index: u16, values: &[Value], mode: LockMode) -> Result<Option<Row>> {
-        let At { txn, space, fragment, .. } = at;
+    pub async fn find_unique(
+        &self,
+        at: WriteContext<'_>,
+        index: u16,
+        values: &[Value],
+        mode: LockMode,
+    ) -> Result<Option<Row>> {
+        let WriteContext { txn, space, fragment, .. } = at;
         let row_key = if index == 0 {
             if values.iter().any(Value::is_null) {
                 return Ok(None);
             }
             let key = self.row_key(fragment, values)?;
-            self.take(at, 0, &key, mode).await?;
+            self.lock_key(at, 0, &key, mode).await?;
             key
         } else {
             let codec = self.index(index)?;
-            let Some(key) = self.unique_entry(codec, fragment, values)? else { return Ok(None) };
-            self.take(at, index, &key, mode).await?;
+            let Some(key) = self.unique_entry_key(codec, fragment, values)? else { return Ok(None) };
+            self.lock_key(at, index, &key, mode).await?;
             match txn.latest(space, &key)? {
                 None => return Ok(None),
-                Some(entry) => self.row_of_entry(fragment, &key, entry.payload())?,
+                Some(entry) => self.row_key_of_entry(fragment, &key, entry.payload())?,
             }
         };
         match txn.latest(space, &row_key)? {
             Some(stored) => Ok(Some(self.decode(stored.payload())?)),
             None if index == 0 => Ok(None),
-            None => Err(self.named(corrupt("index entry without row"))),
+            None => Err(self.with_table_name(corrupt("index entry without row"))),
         }
     }
 
     /// Locks a storage key of `index`. With [`LockWait::Never`], fails if another transaction holds the lock.
-    async fn take(&self, at: At<'_>, index: u16, key: &[u8], mode: LockMode) -> Result<()> {
-        if at.txn.lock(self.locks(index), &key[PREFIX..], mode, at.wait).await? {
+    async fn lock_key(&self, at: WriteContext<'_>, index: u16, key: &[u8], mode: LockMode) -> Result<()> {
+        if at.txn.lock(self.lock_namespace(index), &key[KEY_PREFIX_LEN..], mode, at.wait).await? {
             return Ok(());
         }
-        Err(self.not_available())
+        Err(self.lock_not_available())
     }
 
     /// Builds the error for a lock that is unavailable under `NOWAIT`.
-    pub fn not_available(&self) -> Error {
+    pub fn lock_not_available(&self) -> Error {
         let table = &self.table.name;
         Error::new(ErrorKind::LockTimeout, format!("could not obtain lock on row in relation \"{table}\""))
     }
@@ -139,8 +145,8 @@ impl TableCodec {
     /// # Errors
     /// Returns `UniqueViolation` for a duplicate key, `LockTimeout` or `Deadlock` on a lock conflict, and `OutOfMemory`
     /// if the transaction grows too large.
-    pub async fn apply(&self, at: At<'_>, changes: &[Change]) -> Result<()> {
-        let At { txn, space, fragment, .. } = at;
+    pub async fn apply(&self, at: WriteContext<'_>, changes: &[Change]) -> Result<()> {
+        let WriteContext { txn, space, fragment, .. } = at;
         let mut encoder = RowEncoder::default();
         let mut payload = Vec::with_capacity(128);
         let mut incoming = Vec::with_capacity(changes.len());
@@ -149,19 +155,19 @@ impl TableCodec {
             match change {
                 Change::Insert(row) => {
                     let key = self.key_of(fragment, row)?;
-                    incoming.push(Incoming { row, key, old: None, new_key: true });
+                    incoming.push(PendingRow { row, key, old: None, new_key: true });
                     rows += 1;
                 }
                 Change::Update { old, new } => {
                     let (from, to) = (self.key_of(fragment, old)?, self.key_of(fragment, new)?);
                     let new_key = from != to;
-                    for index in self.indexes.iter().filter(|index| new_key || differs(index, old, new)) {
+                    for index in self.indexes.iter().filter(|index| new_key || indexed_values_differ(index, old, new)) {
                         self.remove_entry(at, index, old, &from).await?;
                     }
                     if new_key {
                         txn.delete(space, &from)?;
                     }
-                    incoming.push(Incoming { row: new, key: to, old: Some(old), new_key });
+                    incoming.push(PendingRow { row: new, key: to, old: Some(old), new_key });
                 }
                 Change::Delete(row) => {
                     let key = self.key_of(fragment, row)?;
@@ -179,11 +185,11 @@ impl TableCodec {
         // Hidden row IDs are never reused, so they need no uniqueness check.
         if !self.table.has_hidden_key() {
             let claims: Vec<_> = incoming.iter().filter(|i| i.new_key).map(|i| (i.key.as_slice(), i.row)).collect();
-            self.claim(at, None, &claims).await?;
+            self.lock_and_check_unique(at, None, &claims).await?;
         }
         {
             let mut writer = txn.writer(space)?;
-            for Incoming { row, key, old, new_key } in &incoming {
+            for PendingRow { row, key, old, new_key } in &incoming {
                 payload.clear();
                 encoder.encode(&self.slots, row, &mut payload)?;
                 if *new_key {
@@ -198,9 +204,9 @@ impl TableCodec {
         }
         for index in &self.indexes {
             let mut entries = Vec::with_capacity(incoming.len());
-            for Incoming { row, key, old, new_key } in &incoming {
-                if *new_key || old.is_none_or(|old| differs(index, old, row)) {
-                    entries.push((self.entry(index, fragment, row, key)?, *row));
+            for PendingRow { row, key, old, new_key } in &incoming {
+                if *new_key || old.is_none_or(|old| indexed_values_differ(index, old, row)) {
+                    entries.push((self.index_entry(index, fragment, row, key)?, *row));
                 }
             }
             self.add_entries(at, index, &entries).await?;
@@ -209,19 +215,30 @@ impl TableCodec {
         Ok(())
     }
 
-    async fn remove_entry(&self, at: At<'_>, index: &IndexCodec, row: &[Value], row_key: &[u8]) -> Result<()> {
-        let entry = self.entry(index, at.fragment, row, row_key)?;
+    async fn remove_entry(
+        &self,
+        at: WriteContext<'_>,
+        index: &IndexCodec,
+        row: &[Value],
+        row_key: &[u8],
+    ) -> Result<()> {
+        let entry = self.index_entry(index, at.fragment, row, row_key)?;
         if entry.exclusive {
-            self.take(at, index.id, &entry.key, LockMode::Exclusive).await?;
+            self.lock_key(at, index.id, &entry.key, LockMode::Exclusive).await?;
         }
         at.txn.delete(at.space, &entry.key)
     }
 
-    async fn add_entries(&self, at: At<'_>, index: &IndexCodec, entries: &[(Entry, &Row)]) -> Result<()> {
+    async fn add_entries(
+        &self,
+        at: WriteContext<'_>,
+        index: &IndexCodec,
+        entries: &[(IndexEntry, &Row)],
+    ) -> Result<()> {
         if index.unique {
             let claims: Vec<_> =
                 entries.iter().filter(|(e, _)| e.exclusive).map(|(e, row)| (e.key.as_slice(), *row)).collect();
-            self.claim(at, Some(index), &claims).await?;
+            self.lock_and_check_unique(at, Some(index), &claims).await?;
         }
         // An entry that contains the row key cannot exist yet: either the row is new or the old entry was removed
         // earlier.
@@ -230,27 +247,32 @@ impl TableCodec {
     }
 
     /// Locks new primary keys or unique index keys and checks that they do not exist yet.
-    async fn claim(&self, at: At<'_>, index: Option<&IndexCodec>, claims: &[(&[u8], &Row)]) -> Result<()> {
-        let order = index.map_or(0, |index| index.id);
+    async fn lock_and_check_unique(
+        &self,
+        at: WriteContext<'_>,
+        index: Option<&IndexCodec>,
+        claims: &[(&[u8], &Row)],
+    ) -> Result<()> {
+        let index_id = index.map_or(0, |index| index.id);
         let mut sorted: Vec<usize> = (0..claims.len()).collect();
         if !claims.is_sorted_by(|a, b| a.0 < b.0) {
             sorted.sort_unstable_by_key(|i| claims[*i].0);
             if let Some(pair) = sorted.windows(2).find(|pair| claims[pair[0]].0 == claims[pair[1]].0) {
-                return Err(self.duplicate(index, claims[pair[1]].1));
+                return Err(self.unique_violation(index, claims[pair[1]].1));
             }
         }
-        if sorted.len() >= MANY {
-            let keys: Vec<&[u8]> = sorted.iter().map(|i| &claims[*i].0[PREFIX..]).collect();
-            if !at.txn.lock_run(self.locks(order), &keys, at.wait).await? {
-                return Err(self.not_available());
+        if sorted.len() >= BULK_KEY_THRESHOLD {
+            let keys: Vec<&[u8]> = sorted.iter().map(|i| &claims[*i].0[KEY_PREFIX_LEN..]).collect();
+            if !at.txn.lock_run(self.lock_namespace(index_id), &keys, at.wait).await? {
+                return Err(self.lock_not_available());
             }
         } else {
             for i in &sorted {
-                self.take(at, order, claims[*i].0, LockMode::Exclusive).await?;
+                self.lock_key(at, index_id, claims[*i].0, LockMode::Exclusive).await?;
             }
         }
-        match taken(at, claims, &sorted)? {
-            Some(i) => Err(self.duplicate(index, claims[i].1)),
+        match find_existing_key(at, claims, &sorted)? {
+            Some(i) => Err(self.unique_violation(index, claims[i].1)),
             None => Ok(()),
         }
     }
@@ -260,8 +282,8 @@ impl TableCodec {
     /// # Errors
     /// Returns `UniqueViolation` for a duplicate key, and `OutOfMemory` if the entries exceed the transaction size
     /// limit.
-    pub fn build_index(&self, at: At<'_>, index: u16) -> Result<()> {
-        let At { txn, space, fragment, .. } = at;
+    pub fn build_index(&self, at: WriteContext<'_>, index: u16) -> Result<()> {
+        let WriteContext { txn, space, fragment, .. } = at;
         let index = self.index(index)?;
         let (lower, upper) = self.range(fragment, 0, &Bound::Unbounded, &Bound::Unbounded)?;
         let bounds = (lower.as_ref().map(|b| b.as_ref()), upper.as_ref().map(|b| b.as_ref()));
@@ -272,7 +294,7 @@ impl TableCodec {
             if self.table.leaderless().is_some() {
                 self.check_mergeable(&row)?;
             }
-            let entry = self.entry(index, fragment, &row, &key)?;
+            let entry = self.index_entry(index, fragment, &row, &key)?;
             if entry.exclusive && txn.wrote(space, &entry.key)? {
                 let columns =
                     index.columns.iter().map(|(at, ty)| (self.table.columns[*at].name.as_str(), ty, &row[*at]));
@@ -292,11 +314,11 @@ impl TableCodec {
 
 /// Returns the position in `claims` of a key that already exists, if any. `sorted` lists the positions in ascending key
 /// order.
-fn taken(at: At<'_>, claims: &[(&[u8], &Row)], sorted: &[usize]) -> Result<Option<usize>> {
-    let mut left = sorted;
+fn find_existing_key(at: WriteContext<'_>, claims: &[(&[u8], &Row)], sorted: &[usize]) -> Result<Option<usize>> {
+    let mut remaining = sorted;
     // A serializable transaction uses point reads, so that each key is recorded in its read set.
     if let [first, .., last] = sorted
-        && sorted.len() >= MANY
+        && sorted.len() >= BULK_KEY_THRESHOLD
         && at.txn.options().isolation != Isolation::Serializable
     {
         // New keys are often greater than all existing keys, as in a load in key order. Few entries then fall between
@@ -307,13 +329,13 @@ fn taken(at: At<'_>, claims: &[(&[u8], &Row)], sorted: &[usize]) -> Result<Optio
         let mut done = true;
         for entry in view.scan(Bound::Included(claims[*first].0), Bound::Included(claims[*last].0), false) {
             let (key, _) = entry?;
-            while let [next, rest @ ..] = left
+            while let [next, rest @ ..] = remaining
                 && claims[*next].0 < key.as_ref()
             {
-                left = rest;
+                remaining = rest;
             }
-            if left.first().is_some_and(|next| claims[*next].0 == key.as_ref()) {
-                return Ok(left.first().copied());
+            if remaining.first().is_some_and(|next| claims[*next].0 == key.as_ref()) {
+                return Ok(remaining.first().copied());
             }
             if budget == 0 {
                 done = false;
@@ -325,7 +347,7 @@ fn taken(at: At<'_>, claims: &[(&[u8], &Row)], sorted: &[usize]) -> Result<Optio
             return Ok(None);
         }
     }
-    for i in left {
+    for i in remaining {
         if at.txn.latest(at.space, claims[*i].0)?.is_some() {
             return Ok(Some(*i));
         }
@@ -334,6 +356,6 @@ fn taken(at: At<'_>, claims: &[(&[u8], &Row)], sorted: &[usize]) -> Result<Optio
 }
 
 /// Returns true if `old` and `new` differ in an indexed column.
-fn differs(index: &IndexCodec, old: &[Value], new: &[Value]) -> bool {
+fn indexed_values_differ(index: &IndexCodec, old: &[Value], new: &[Value]) -> bool {
     index.columns.iter().any(|(at, _)| old.get(*at) != new.get(*at))
 }

@@ -1,6 +1,6 @@
 //! Tests for durability across restarts, crashes and file corruption, and for resource limits.
 
-use super::{TestResult, all, number, open, options};
+use super::{TestResult, open, options, read_number, scan_all};
 use atoll_model::ErrorKind;
 use atoll_storage::{Store, StoreOptions, TxnOptions};
 use std::io::{BufRead, BufReader};
@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 #[tokio::test]
-async fn limits_are_errors() -> TestResult {
+async fn exceeding_limits_returns_errors() -> TestResult {
     let dir = tempfile::tempdir()?;
     let store = Store::open(dir.path(), StoreOptions { transaction_bytes: 100_000, ..options() })?;
     let space = store.space("main")?;
@@ -29,7 +29,7 @@ async fn limits_are_errors() -> TestResult {
 }
 
 #[tokio::test]
-async fn the_reserve_is_for_what_others_need() -> TestResult {
+async fn disk_reserve_is_usable_only_on_request() -> TestResult {
     let dir = tempfile::tempdir()?;
     let disk_reserve = 2 * fs4::available_space(dir.path())?;
     let store = Store::open(dir.path(), StoreOptions { disk_reserve, ..options() })?;
@@ -51,7 +51,7 @@ async fn reopening_keeps_data_clock_and_sizes() -> TestResult {
     let mut last = 0;
     for round in 0..4i64 {
         let (store, space) = open(dir.path())?;
-        assert_eq!(number(&store.begin(TxnOptions::default()), &space, b"k")?, round);
+        assert_eq!(read_number(&store.begin(TxnOptions::default()), &space, b"k")?, round);
         assert_eq!(store.fragment_size(&space, 5).rows, round as u64);
         let txn = store.begin(TxnOptions { synchronous_commit: false, ..TxnOptions::default() });
         txn.put(&space, b"k", &(round + 1).to_le_bytes())?;
@@ -68,7 +68,7 @@ async fn reopening_keeps_data_clock_and_sizes() -> TestResult {
 }
 
 #[tokio::test]
-async fn a_second_process_is_refused() -> TestResult {
+async fn rejects_locked_directory_and_unknown_format() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, _) = open(dir.path())?;
     let error = Store::open(dir.path(), options()).err().expect("locked");
@@ -82,7 +82,7 @@ async fn a_second_process_is_refused() -> TestResult {
 }
 
 #[tokio::test]
-async fn purge_empties_a_prefix_only() -> TestResult {
+async fn purge_deletes_only_the_given_prefix() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
     let txn = store.begin(TxnOptions::default());
@@ -92,7 +92,7 @@ async fn purge_empties_a_prefix_only() -> TestResult {
     txn.put(&space, b"b", b"x")?;
     txn.commit().await?;
     assert_eq!(store.purge(&space, b"a", 0).await?, 25_000);
-    assert_eq!(all(&store.begin(TxnOptions::default()), &space, false), [(b"b".to_vec(), b"x".to_vec())]);
+    assert_eq!(scan_all(&store.begin(TxnOptions::default()), &space, false), [(b"b".to_vec(), b"x".to_vec())]);
     assert_eq!(store.purge(&space, b"a", 0).await?, 0);
     Ok(())
 }
@@ -116,7 +116,7 @@ fn files_in(dir: &std::path::Path) -> std::io::Result<Vec<std::path::PathBuf>> {
 /// Corrupts each file of a store in turn. Opening and reading must return either the correct data or an error that
 /// names the directory.
 #[tokio::test]
-async fn damaged_files_are_errors_that_name_them() -> TestResult {
+async fn corrupt_file_errors_name_the_directory() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
     for round in 0..3u32 {
@@ -132,7 +132,7 @@ async fn damaged_files_are_errors_that_name_them() -> TestResult {
     drop(open(dir.path())?);
     let files = files_in(dir.path())?;
     assert!(files.iter().any(|f| f.display().to_string().contains("tables")), "{files:?}");
-    let mut refused = 0;
+    let mut rejected = 0;
     for file in files {
         let good = std::fs::read(dir.path().join(&file))?;
         // Corrupt only tables and manifests. The LSM tree correctly treats a corrupt journal tail as a write torn by a
@@ -140,7 +140,7 @@ async fn damaged_files_are_errors_that_name_them() -> TestResult {
         if good.len() < 16 || file.extension().is_some_and(|e| e == "jnl") {
             continue;
         }
-        for place in [good.len() / 3, good.len() - 5] {
+        for offset in [good.len() / 3, good.len() - 5] {
             let copy = tempfile::tempdir()?;
             for name in files_in(dir.path())? {
                 let to = copy.path().join(&name);
@@ -148,7 +148,7 @@ async fn damaged_files_are_errors_that_name_them() -> TestResult {
                 std::fs::copy(dir.path().join(&name), to)?;
             }
             let mut bad = good.clone();
-            bad[place] ^= 0x55;
+            bad[offset] ^= 0x55;
             std::fs::write(copy.path().join(&file), &bad)?;
             let outcome = open(copy.path()).and_then(|(store, space)| {
                 let txn = store.begin(TxnOptions::default());
@@ -160,18 +160,18 @@ async fn damaged_files_are_errors_that_name_them() -> TestResult {
                 Ok(rows) => assert!(rows.len() == 5_000 && rows.iter().all(|v| v == &[2; 100]), "{}", file.display()),
                 Err(e) => {
                     assert!(e.message().contains(&copy.path().display().to_string()), "{e}");
-                    refused += 1;
+                    rejected += 1;
                 }
             }
         }
     }
-    assert!(refused > 0);
+    assert!(rejected > 0);
     Ok(())
 }
 
 /// Corruption in the middle of a journal is an error, but a tail torn by a crash is recovered.
 #[tokio::test]
-async fn damaged_journals_are_told_from_torn_ones() -> TestResult {
+async fn distinguishes_corrupt_journal_from_torn_tail() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
     for n in 0..50u64 {
@@ -190,12 +190,12 @@ async fn damaged_journals_are_told_from_torn_ones() -> TestResult {
         .ok_or("no journal file found")?;
     let journal = dir.path().join(name);
     let good = std::fs::read(&journal)?;
-    for place in (0..good.len() * 9 / 10).step_by(good.len() / 40 + 1) {
+    for offset in (0..good.len() * 9 / 10).step_by(good.len() / 40 + 1) {
         // Corrupt enough bytes to cover a whole batch header, including its lengths and tags.
         let mut bad = good.clone();
-        bad[place..place + 24].iter_mut().for_each(|byte| *byte ^= 0x5a);
+        bad[offset..offset + 24].iter_mut().for_each(|byte| *byte ^= 0x5a);
         std::fs::write(&journal, &bad)?;
-        let error = open(dir.path()).err().ok_or(format!("corruption at offset {place} was not detected"))?;
+        let error = open(dir.path()).err().ok_or(format!("corruption at offset {offset} was not detected"))?;
         assert_eq!(error.kind(), ErrorKind::DataCorrupted);
         assert!(error.message().contains(&dir.path().display().to_string()), "{error}");
     }
@@ -203,7 +203,7 @@ async fn damaged_journals_are_told_from_torn_ones() -> TestResult {
     for cut in [good.len() - 3, good.len() - 5_000] {
         std::fs::write(&journal, &good[..cut])?;
         let (store, space) = open(dir.path())?;
-        let rows = all(&store.begin(TxnOptions::default()), &space, false);
+        let rows = scan_all(&store.begin(TxnOptions::default()), &space, false);
         assert!(rows.len() >= 49 * 20 && rows.len().is_multiple_of(20), "{}", rows.len());
     }
     Ok(())
@@ -249,7 +249,7 @@ async fn crash_child() -> TestResult {
     let Some(dir) = std::env::var_os("ATOLL_CRASH_DIR") else { return Ok(()) };
     let store = Store::open(dir, options())?;
     let sites = [store.space("north")?, store.space("south")?];
-    let mut n = number(&store.begin(TxnOptions::default()), &sites[0], b"n")?;
+    let mut n = read_number(&store.begin(TxnOptions::default()), &sites[0], b"n")?;
     loop {
         n += 1;
         let txn = store.begin(TxnOptions::default());
@@ -273,11 +273,11 @@ async fn killed_processes_lose_no_acknowledged_commit() -> TestResult {
         let store = Store::open(dir.path(), options())?;
         let sites = [store.space("north")?, store.space("south")?];
         let txn = store.begin(TxnOptions::default());
-        let found = number(&txn, &sites[0], b"n")?;
+        let found = read_number(&txn, &sites[0], b"n")?;
         assert!(found >= acknowledged, "acknowledged {acknowledged}, found {found}");
         for site in &sites {
-            assert_eq!(number(&txn, site, b"n")?, found, "the commit should be atomic across both sites");
-            assert_eq!(all(&txn, site, false).len() as i64, found + i64::from(found > 0));
+            assert_eq!(read_number(&txn, site, b"n")?, found, "the commit should be atomic across both sites");
+            assert_eq!(scan_all(&txn, site, false).len() as i64, found + i64::from(found > 0));
         }
     }
     assert!(acknowledged > 10, "{acknowledged}");
@@ -294,7 +294,7 @@ async fn load_child() -> TestResult {
     let Some(dir) = std::env::var_os("ATOLL_CRASH_DIR") else { return Ok(()) };
     let store = Store::open(dir, options())?;
     let (sites, count) = ([store.space("north")?, store.space("south")?], store.space("count")?);
-    let mut n = number(&store.begin(TxnOptions::default()), &count, b"n")?;
+    let mut n = read_number(&store.begin(TxnOptions::default()), &count, b"n")?;
     loop {
         n += 1;
         let txn = store.begin(TxnOptions::default());
@@ -311,7 +311,7 @@ async fn load_child() -> TestResult {
 }
 
 #[tokio::test]
-async fn killed_loads_are_whole_or_gone() -> TestResult {
+async fn killed_loads_are_atomic() -> TestResult {
     let dir = tempfile::tempdir()?;
     let mut acknowledged = 0;
     for round in 0..10u64 {
@@ -321,7 +321,7 @@ async fn killed_loads_are_whole_or_gone() -> TestResult {
         let store = Store::open(dir.path(), options())?;
         let (sites, count) = ([store.space("north")?, store.space("south")?], store.space("count")?);
         let txn = store.begin(TxnOptions::default());
-        let found = number(&txn, &count, b"n")?;
+        let found = read_number(&txn, &count, b"n")?;
         assert!(found >= acknowledged, "acknowledged {acknowledged}, found {found}");
         for site in &sites {
             let rows = txn.scan(site, Bound::Unbounded, Bound::Unbounded, false).count() as i64;

@@ -1,6 +1,6 @@
 //! Tests for epoch fencing: a former coordinator can no longer change the store.
 
-use super::{TestResult, WAIT, number, open};
+use super::{TestResult, WAIT, open, read_number};
 use atoll_model::{ErrorKind, Outcome, Result};
 use atoll_storage::{LockMode, LockWait, Space, Store, Txn, TxnOptions};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ async fn put(store: &Store, space: &Arc<Space>, value: i64, epoch: u64) -> Resul
 }
 
 /// Returns true if the operation failed with the expected fencing error.
-fn over<T>(outcome: Result<T>) -> bool {
+fn is_fenced<T>(outcome: Result<T>) -> bool {
     outcome.is_err_and(|error| {
         let (kind, outcome) = (error.kind(), error.outcome());
         kind == ErrorKind::CoordinatorChanged && outcome == Outcome::Determinate && error.hint_text().is_some()
@@ -24,7 +24,7 @@ fn over<T>(outcome: Result<T>) -> bool {
 }
 
 #[tokio::test]
-async fn older_epochs_change_nothing() -> TestResult {
+async fn rejects_changes_from_older_epochs() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (mut store, mut space) = open(dir.path())?;
     put(&store, &space, 1, 0).await?;
@@ -44,26 +44,28 @@ async fn older_epochs_change_nothing() -> TestResult {
         // Local transactions (epoch 0) are never fenced.
         put(&store, &space, 2, 0).await?;
         for epoch in [1, 3, 4] {
-            assert!(over(put(&store, &space, 9, epoch).await));
+            assert!(is_fenced(put(&store, &space, 9, epoch).await));
             let txn = begin(&store, epoch);
             txn.put(&space, b"k", b"")?;
-            assert!(over(txn.prepare("late").await));
-            assert!(over(store.finish("t", true, epoch).await) && over(store.finish("t", false, epoch).await));
-            assert!(over(store.admit(epoch).await));
+            assert!(is_fenced(txn.prepare("late").await));
+            assert!(
+                is_fenced(store.finish("t", true, epoch).await) && is_fenced(store.finish("t", false, epoch).await)
+            );
+            assert!(is_fenced(store.admit(epoch).await));
         }
-        assert_eq!(number(&begin(&store, 5), &space, b"k")?, 2);
+        assert_eq!(read_number(&begin(&store, 5), &space, b"k")?, 2);
         assert_eq!(store.prepared().len(), 1);
     }
     assert!(store.finish("t", true, 5).await?);
     put(&store, &space, 3, 5).await?;
     // A commit with a newer epoch advances the store to that epoch.
     put(&store, &space, 4, 6).await?;
-    assert!(over(put(&store, &space, 9, 5).await));
+    assert!(is_fenced(put(&store, &space, 9, 5).await));
     Ok(())
 }
 
 #[tokio::test]
-async fn locks_of_older_epochs_are_given_back() -> TestResult {
+async fn releases_locks_of_older_epochs() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
     let prepared = begin(&store, 1);
@@ -84,13 +86,16 @@ async fn locks_of_older_epochs_are_given_back() -> TestResult {
         store.admit(2),
     );
     admitted?;
-    assert!(over(waited) && granted?);
+    assert!(is_fenced(waited) && granted?);
     assert!(next.lock_run(0, &[b"run a", b"run b"], LockWait::Never).await?);
     for key in [b"prepared".as_slice(), b"prepared run"] {
         assert!(!next.lock(0, key, LockMode::Shared, LockWait::Never).await?);
     }
-    assert!(over(old.lock(0, b"free", LockMode::Shared, WAIT).await) && over(old.lock_run(0, &[b"free"], WAIT).await));
-    assert!(over(old.commit().await));
+    assert!(
+        is_fenced(old.lock(0, b"free", LockMode::Shared, WAIT).await)
+            && is_fenced(old.lock_run(0, &[b"free"], WAIT).await)
+    );
+    assert!(is_fenced(old.commit().await));
     drop((old, waiting));
     assert!(
         !begin(&store, 2).lock(0, b"k", LockMode::Shared, LockWait::Never).await?,
@@ -138,18 +143,18 @@ async fn epochs_change_under_load() -> TestResult {
                 })
             })
             .collect();
-        while number(&begin(&store, epoch), &space, b"k")? < before + 20 {
+        while read_number(&begin(&store, epoch), &space, b"k")? < before + 20 {
             tokio::task::yield_now().await;
         }
         store.admit(epoch + 1).await?;
-        let then = number(&begin(&store, epoch), &space, b"k")?;
+        let then = read_number(&begin(&store, epoch), &space, b"k")?;
         let mut done = 0;
         for client in clients {
             let (own, error) = client.await?;
             assert_eq!(error.kind(), ErrorKind::CoordinatorChanged, "{error}");
             done += own;
         }
-        assert_eq!((number(&begin(&store, epoch), &space, b"k")?, before + done), (then, then));
+        assert_eq!((read_number(&begin(&store, epoch), &space, b"k")?, before + done), (then, then));
         // At most one transaction held the lock and was prepared but not committed. The new coordinator commits it.
         let in_doubt = store.prepared();
         assert!(in_doubt.len() <= 1);
@@ -157,7 +162,7 @@ async fn epochs_change_under_load() -> TestResult {
             assert!(store.finish(name, true, epoch + 1).await?);
         }
         before = then + in_doubt.len() as i64;
-        assert_eq!((number(&begin(&store, epoch), &space, b"k")?, store.locked_keys()), (before, 0));
+        assert_eq!((read_number(&begin(&store, epoch), &space, b"k")?, store.locked_keys()), (before, 0));
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Tests for the anomalies that each isolation level prevents or allows.
 
-use super::{TestResult, WAIT, all, at, number, open, options, parse, put};
+use super::{TestResult, WAIT, open, options, parse, put, read_number, scan_all, with_isolation};
 use atoll_model::ErrorKind;
 use atoll_storage::{Isolation, LockMode, Store, TxnOptions};
 use std::ops::Bound;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn transfers_keep_the_sum_in_every_snapshot() -> TestResult {
+async fn transfers_preserve_the_sum_in_every_snapshot() -> TestResult {
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable] {
         let dir = tempfile::tempdir()?;
         let store = Arc::new(Store::open(dir.path(), options())?);
@@ -35,12 +35,12 @@ async fn transfers_keep_the_sum_in_every_snapshot() -> TestResult {
                     if from == to {
                         continue;
                     }
-                    let txn = store.begin(at(isolation));
+                    let txn = store.begin(with_isolation(isolation));
                     let step = async {
-                        for (who, change) in [(from, -1), (to, 1)] {
-                            let (site, key) = (&sites[who.0 as usize], who.1.to_be_bytes());
+                        for (account, change) in [(from, -1), (to, 1)] {
+                            let (site, key) = (&sites[account.0 as usize], account.1.to_be_bytes());
                             txn.begin_statement();
-                            txn.lock(who.0, &key, LockMode::Exclusive, WAIT).await?;
+                            txn.lock(account.0, &key, LockMode::Exclusive, WAIT).await?;
                             txn.changed(site, &key)?;
                             let balance = txn.latest(site, &key)?.map_or(0, |v| parse(v.payload()));
                             txn.put(site, &key, &(balance + change).to_le_bytes())?;
@@ -58,8 +58,8 @@ async fn transfers_keep_the_sum_in_every_snapshot() -> TestResult {
         }
         let mut snapshots = 0;
         while Instant::now() < until {
-            let txn = store.begin(TxnOptions { read_only: true, ..at(isolation) });
-            let sum: i64 = sites.iter().flat_map(|s| all(&txn, s, false)).map(|(_, v)| parse(&v)).sum();
+            let txn = store.begin(TxnOptions { read_only: true, ..with_isolation(isolation) });
+            let sum: i64 = sites.iter().flat_map(|s| scan_all(&txn, s, false)).map(|(_, v)| parse(&v)).sum();
             assert_eq!(sum, 1600, "{isolation:?}");
             snapshots += 1;
             tokio::task::yield_now().await;
@@ -80,8 +80,8 @@ async fn lost_update_per_level() -> TestResult {
     let (store, space) = open(dir.path())?;
     put(&store, &space, b"k", 10).await?;
     for isolation in [Isolation::RepeatableRead, Isolation::Serializable] {
-        let (a, b) = (store.begin(at(isolation)), store.begin(at(isolation)));
-        assert_eq!(number(&a, &space, b"k")?, number(&b, &space, b"k")?);
+        let (a, b) = (store.begin(with_isolation(isolation)), store.begin(with_isolation(isolation)));
+        assert_eq!(read_number(&a, &space, b"k")?, read_number(&b, &space, b"k")?);
         a.lock(0, b"k", LockMode::Exclusive, WAIT).await?;
         assert!(!a.changed(&space, b"k")?);
         a.put(&space, b"k", &11i64.to_le_bytes())?;
@@ -98,11 +98,11 @@ async fn lost_update_per_level() -> TestResult {
     b.lock(0, b"k", LockMode::Exclusive, WAIT).await?;
     assert!(b.changed(&space, b"k")?);
     assert_eq!(b.latest(&space, b"k")?.map(|v| parse(v.payload())), Some(20));
-    assert_eq!(number(&b, &space, b"k")?, 11);
+    assert_eq!(read_number(&b, &space, b"k")?, 11);
     b.begin_statement();
-    assert_eq!(number(&b, &space, b"k")?, 20);
+    assert_eq!(read_number(&b, &space, b"k")?, 20);
     // A deletion also counts as a change.
-    let (a, b) = (store.begin(TxnOptions::default()), store.begin(at(Isolation::RepeatableRead)));
+    let (a, b) = (store.begin(TxnOptions::default()), store.begin(with_isolation(Isolation::RepeatableRead)));
     a.delete(&space, b"k")?;
     a.commit().await?;
     assert!(b.changed(&space, b"k").is_err());
@@ -119,12 +119,12 @@ async fn write_skew_per_level() -> TestResult {
         for by_range in [false, true] {
             put(&store, &space, b"alice", 1).await?;
             put(&store, &space, b"bob", 1).await?;
-            let (a, b) = (store.begin(at(isolation)), store.begin(at(isolation)));
+            let (a, b) = (store.begin(with_isolation(isolation)), store.begin(with_isolation(isolation)));
             for (txn, me) in [(&a, b"alice".as_slice()), (&b, b"bob")] {
                 let on_call: i64 = if by_range {
-                    all(txn, &space, false).iter().map(|(_, v)| parse(v)).sum()
+                    scan_all(txn, &space, false).iter().map(|(_, v)| parse(v)).sum()
                 } else {
-                    number(txn, &space, b"alice")? + number(txn, &space, b"bob")?
+                    read_number(txn, &space, b"alice")? + read_number(txn, &space, b"bob")?
                 };
                 assert_eq!(on_call, 2);
                 txn.lock(0, me, LockMode::Exclusive, WAIT).await?;
@@ -141,10 +141,11 @@ async fn write_skew_per_level() -> TestResult {
 
 /// Two transactions each count an empty range and then insert into it.
 #[tokio::test]
-async fn phantoms_do_not_pass_serializable() -> TestResult {
+async fn serializable_prevents_phantoms() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
-    let (a, b) = (store.begin(at(Isolation::Serializable)), store.begin(at(Isolation::Serializable)));
+    let (a, b) =
+        (store.begin(with_isolation(Isolation::Serializable)), store.begin(with_isolation(Isolation::Serializable)));
     for txn in [&a, &b] {
         assert_eq!(txn.scan(&space, Bound::Included(b"m"), Bound::Excluded(b"n"), false).count(), 0);
     }
@@ -153,7 +154,8 @@ async fn phantoms_do_not_pass_serializable() -> TestResult {
     a.commit().await?;
     assert_eq!(b.commit().await.map_err(|e| e.kind()), Err(ErrorKind::SerializationFailure));
     // Transactions on disjoint ranges do not conflict.
-    let (a, b) = (store.begin(at(Isolation::Serializable)), store.begin(at(Isolation::Serializable)));
+    let (a, b) =
+        (store.begin(with_isolation(Isolation::Serializable)), store.begin(with_isolation(Isolation::Serializable)));
     assert_eq!(a.scan(&space, Bound::Included(b"p"), Bound::Excluded(b"q"), false).count(), 0);
     assert_eq!(b.scan(&space, Bound::Included(b"r"), Bound::Excluded(b"s"), false).count(), 0);
     a.put(&space, b"p1", b"x")?;
@@ -178,8 +180,8 @@ async fn serializable_histories_are_serial() -> TestResult {
             let (from, to) = if client % 2 == 0 { (b"x", b"y") } else { (b"y", b"x") };
             let mut done = 0;
             for _ in 0..150 {
-                let txn = store.begin(at(Isolation::Serializable));
-                let other = number(&txn, &space, from)?;
+                let txn = store.begin(with_isolation(Isolation::Serializable));
+                let other = read_number(&txn, &space, from)?;
                 txn.lock(0, to, LockMode::Exclusive, WAIT).await?;
                 txn.put(&space, to, &(other + 1).to_le_bytes())?;
                 done += u32::from(txn.commit().await.is_ok());
@@ -193,6 +195,6 @@ async fn serializable_histories_are_serial() -> TestResult {
     }
     assert!(done > 50, "{done}");
     let txn = store.begin(TxnOptions::default());
-    assert_eq!((number(&txn, &space, b"x")? - number(&txn, &space, b"y")?).abs(), 1);
+    assert_eq!((read_number(&txn, &space, b"x")? - read_number(&txn, &space, b"y")?).abs(), 1);
     Ok(())
 }

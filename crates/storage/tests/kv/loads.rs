@@ -1,6 +1,6 @@
 //! Tests for bulk loads that are much larger than the transaction memory limit.
 
-use super::{TestResult, WAIT, all, options, put};
+use super::{TestResult, WAIT, options, put, scan_all};
 use atoll_model::{ErrorKind, Result};
 use atoll_storage::{LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
 use std::collections::BTreeMap;
@@ -25,8 +25,8 @@ fn key(n: u32) -> Vec<u8> {
 /// Locks and writes keys in the same way as the row layer.
 async fn load(txn: &Txn, space: &Arc<Space>, numbers: Range<u32>) -> Result<Map> {
     let mut loaded = Map::new();
-    for some in numbers.collect::<Vec<_>>().chunks(500) {
-        let batch: Map = some.iter().map(|n| (key(*n), n.to_le_bytes().repeat(20))).collect();
+    for chunk in numbers.collect::<Vec<_>>().chunks(500) {
+        let batch: Map = chunk.iter().map(|n| (key(*n), n.to_le_bytes().repeat(20))).collect();
         assert!(txn.lock_run(1, &batch.keys().map(Vec::as_slice).collect::<Vec<_>>(), WAIT).await?);
         batch.iter().try_for_each(|(key, payload)| txn.put_new(space, key, payload))?;
         loaded.extend(batch);
@@ -34,9 +34,9 @@ async fn load(txn: &Txn, space: &Arc<Space>, numbers: Range<u32>) -> Result<Map>
     Ok(loaded)
 }
 
-fn assert_holds(txn: &Txn, space: &Arc<Space>, expected: &Map) -> Result<()> {
-    assert!(all(txn, space, false).into_iter().eq(expected.clone()));
-    assert!(all(txn, space, true).into_iter().rev().eq(expected.clone()));
+fn assert_contents(txn: &Txn, space: &Arc<Space>, expected: &Map) -> Result<()> {
+    assert!(scan_all(txn, space, false).into_iter().eq(expected.clone()));
+    assert!(scan_all(txn, space, true).into_iter().rev().eq(expected.clone()));
     for key in (0..2 * ROWS).step_by(97).map(key) {
         assert_eq!(txn.get(space, &key)?.map(|found| found.payload().to_vec()).as_ref(), expected.get(&key));
     }
@@ -47,7 +47,7 @@ fn assert_holds(txn: &Txn, space: &Arc<Space>, expected: &Map) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_load_is_read_changed_undone_and_committed() -> TestResult {
+async fn spilled_load_supports_reads_updates_savepoints_and_commit() -> TestResult {
     for prepares in [false, true] {
         let dir = tempfile::tempdir()?;
         let (mut store, mut space) = open(dir.path())?;
@@ -65,8 +65,8 @@ async fn a_load_is_read_changed_undone_and_committed() -> TestResult {
         txn.delete(&space, &key(50_002))?;
         load(&txn, &space, ROWS..ROWS + 30_000).await?;
         txn.rollback_to(mark);
-        assert_holds(&txn, &space, &expected)?;
-        assert_eq!(all(&store.begin(TxnOptions::default()), &space, false).len(), 1);
+        assert_contents(&txn, &space, &expected)?;
+        assert_eq!(scan_all(&store.begin(TxnOptions::default()), &space, false).len(), 1);
         if prepares {
             txn.prepare("load").await?
         } else {
@@ -78,28 +78,28 @@ async fn a_load_is_read_changed_undone_and_committed() -> TestResult {
         assert_eq!(other.lock(1, &key(ROWS - 1), LockMode::Shared, LockWait::Never).await?, !prepares);
         assert_eq!(store.finish("load", true, 0).await?, prepares);
         assert!(other.lock(1, &key(ROWS - 1), LockMode::Shared, LockWait::Never).await?);
-        assert_holds(&store.begin(TxnOptions::default()), &space, &expected)?;
+        assert_contents(&store.begin(TxnOptions::default()), &space, &expected)?;
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn escalated_locks_keep_others_out_and_take_nothing_from_them() -> TestResult {
+async fn escalated_locks_block_others_and_respect_existing_locks() -> TestResult {
     use LockMode::{Exclusive, Shared};
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
     let (loader, other) = (store.begin(TxnOptions::default()), store.begin(TxnOptions::default()));
-    let (theirs, loaded) = (key(ROWS + 1), key(ROWS - 1));
-    assert!(other.lock(1, &theirs, Exclusive, WAIT).await?);
+    let (other_key, loaded) = (key(ROWS + 1), key(ROWS - 1));
+    assert!(other.lock(1, &other_key, Exclusive, WAIT).await?);
     load(&loader, &space, 0..ROWS).await?;
     assert!(store.locked_keys() < ROWS as usize / 2);
 
     assert!(!other.lock(1, &loaded, Shared, LockWait::Never).await?);
     assert!(!other.lock_run(1, &[&loaded], LockWait::Never).await?);
     assert!(other.lock(1, b"outside", Exclusive, LockWait::Never).await?);
-    assert!(other.lock(1, &theirs, Exclusive, LockWait::Never).await?);
-    assert!(!loader.lock(1, &theirs, Shared, LockWait::Never).await?);
-    assert!(!loader.lock_run(1, &[&theirs], LockWait::Never).await?);
+    assert!(other.lock(1, &other_key, Exclusive, LockWait::Never).await?);
+    assert!(!loader.lock(1, &other_key, Shared, LockWait::Never).await?);
+    assert!(!loader.lock_run(1, &[&other_key], LockWait::Never).await?);
 
     assert!(loader.lock(3, b"a", Exclusive, WAIT).await? && loader.lock(3, b"z", Exclusive, WAIT).await?);
     assert!(other.lock(3, b"between", Exclusive, LockWait::Never).await?);
@@ -111,7 +111,7 @@ async fn escalated_locks_keep_others_out_and_take_nothing_from_them() -> TestRes
     assert!(!other.lock(2, b"parent", Exclusive, LockWait::Never).await?);
 
     let closes_the_cycle = async {
-        let outcome = loader.lock(1, &theirs, Exclusive, WAIT).await;
+        let outcome = loader.lock(1, &other_key, Exclusive, WAIT).await;
         loader.rollback();
         outcome
     };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 #[tokio::test]
-async fn deadlock_is_found_at_once() -> TestResult {
+async fn detects_deadlock_immediately() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, _) = open(dir.path())?;
     let txns: Vec<Arc<Txn>> = (0..3).map(|_| Arc::new(store.begin(TxnOptions::default()))).collect();
@@ -56,7 +56,7 @@ async fn two_upgrades_are_a_deadlock() -> TestResult {
 }
 
 #[tokio::test]
-async fn lock_waits_end() -> TestResult {
+async fn lock_waits_time_out_or_are_cancelled() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, _) = open(dir.path())?;
     let (a, b) = (store.begin(TxnOptions::default()), store.begin(TxnOptions::default()));
@@ -88,7 +88,7 @@ async fn lock_run(txn: &Txn, from: u8, to: u8, wait: LockWait) -> atoll_model::R
 }
 
 #[tokio::test]
-async fn runs_lock_as_single_locks_do() -> TestResult {
+async fn bulk_locks_behave_like_single_locks() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, _) = open(dir.path())?;
     let (a, b) = (Arc::new(store.begin(TxnOptions::default())), Arc::new(store.begin(TxnOptions::default())));
@@ -129,7 +129,7 @@ async fn runs_lock_as_single_locks_do() -> TestResult {
 
 /// Covers another transaction that holds fewer, and more, single locks than the bulk request has keys.
 #[tokio::test]
-async fn runs_find_what_others_hold() -> TestResult {
+async fn bulk_locks_detect_conflicting_single_locks() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, _) = open(dir.path())?;
     for held in [1, 200] {

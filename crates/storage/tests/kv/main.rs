@@ -30,11 +30,11 @@ fn open(dir: &std::path::Path) -> Result<(Store, Arc<Space>), atoll_model::Error
     Ok((store, space))
 }
 
-fn at(isolation: Isolation) -> TxnOptions {
+fn with_isolation(isolation: Isolation) -> TxnOptions {
     TxnOptions { isolation, ..TxnOptions::default() }
 }
 
-fn number(txn: &Txn, space: &Space, key: &[u8]) -> Result<i64, atoll_model::Error> {
+fn read_number(txn: &Txn, space: &Space, key: &[u8]) -> Result<i64, atoll_model::Error> {
     Ok(txn.get(space, key)?.map_or(0, |v| parse(v.payload())))
 }
 
@@ -48,7 +48,7 @@ async fn put(store: &Store, space: &Arc<Space>, key: &[u8], value: i64) -> Resul
     txn.commit().await
 }
 
-fn all(txn: &Txn, space: &Arc<Space>, reverse: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn scan_all(txn: &Txn, space: &Arc<Space>, reverse: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
     txn.scan(space, Bound::Unbounded, Bound::Unbounded, reverse)
         .map(|e| e.map(|(k, v)| (k.to_vec(), v.payload().to_vec())).expect("scan"))
         .collect()

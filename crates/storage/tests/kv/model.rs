@@ -1,6 +1,6 @@
 //! A model test that compares a single client's operations with a sorted map.
 
-use super::{all, options};
+use super::{options, scan_all};
 use atoll_storage::{Store, StoreOptions, TxnOptions};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -126,7 +126,7 @@ proptest! {
             }
         }
         let forward: Vec<_> = model.into_iter().collect();
-        prop_assert_eq!(all(&txn, &space, false), forward.clone());
-        prop_assert_eq!(all(&txn, &space, true), forward.into_iter().rev().collect::<Vec<_>>());
+        prop_assert_eq!(scan_all(&txn, &space, false), forward.clone());
+        prop_assert_eq!(scan_all(&txn, &space, true), forward.into_iter().rev().collect::<Vec<_>>());
     }
 }

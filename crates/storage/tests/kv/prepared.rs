@@ -2,7 +2,7 @@
 //! restarts.
 
 use super::durability::Child;
-use super::{TestResult, all, at, number, open, options, put};
+use super::{TestResult, open, options, put, read_number, scan_all, with_isolation};
 use atoll_model::ErrorKind;
 use atoll_storage::{Isolation, LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
 use std::ops::Bound;
@@ -11,21 +11,21 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const SERIALIZABLE: Isolation = Isolation::Serializable;
 
-fn names(store: &Store) -> Vec<String> {
+fn prepared_names(store: &Store) -> Vec<String> {
     store.prepared().into_iter().map(|(name, _)| name.to_string()).collect()
 }
 
 /// Returns true if the lock can be acquired without waiting.
-async fn free(store: &Store, locks: u64, key: &[u8], mode: LockMode) -> atoll_model::Result<bool> {
+async fn is_lock_free(store: &Store, locks: u64, key: &[u8], mode: LockMode) -> atoll_model::Result<bool> {
     store.begin(TxnOptions::default()).lock(locks, key, mode, LockWait::Never).await
 }
 
-fn failure<T>(outcome: atoll_model::Result<T>) -> Option<ErrorKind> {
+fn error_kind<T>(outcome: atoll_model::Result<T>) -> Option<ErrorKind> {
     outcome.err().map(|error| error.kind())
 }
 
 #[tokio::test]
-async fn writes_locks_and_sizes_wait_for_the_end() -> TestResult {
+async fn prepared_writes_locks_and_sizes_persist_until_finished() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (mut store, mut space) = open(dir.path())?;
     put(&store, &space, b"old", 1).await?;
@@ -39,10 +39,10 @@ async fn writes_locks_and_sizes_wait_for_the_end() -> TestResult {
     txn.count(&space, 5, 7, 70);
     txn.prepare("t").await?;
     assert_eq!(
-        failure(txn.lock(0, b"late", LockMode::Shared, LockWait::Never).await),
+        error_kind(txn.lock(0, b"late", LockMode::Shared, LockWait::Never).await),
         Some(ErrorKind::NoActiveTransaction)
     );
-    assert_eq!(failure(txn.put(&space, b"late", b"")), Some(ErrorKind::NoActiveTransaction));
+    assert_eq!(error_kind(txn.put(&space, b"late", b"")), Some(ErrorKind::NoActiveTransaction));
     // The handle ended with the prepare, so this rollback has no effect.
     txn.rollback();
     drop(txn);
@@ -54,37 +54,38 @@ async fn writes_locks_and_sizes_wait_for_the_end() -> TestResult {
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros() as u64;
         let prepared = store.prepared();
         assert!(&*prepared[0].0 == "t" && now - prepared[0].1 < 60_000_000, "{prepared:?}");
-        assert_eq!(store.unsettled(), [5].into());
-        assert_eq!(all(&store.begin(TxnOptions::default()), &space, false).len(), 1);
+        assert_eq!(store.in_doubt_fragments(), [5].into());
+        assert_eq!(scan_all(&store.begin(TxnOptions::default()), &space, false).len(), 1);
         assert_eq!(store.fragment_size(&space, 5).rows, 0);
         for key in [b"a", b"b"] {
-            assert!(!free(&store, 3, key, LockMode::Shared).await?);
+            assert!(!is_lock_free(&store, 3, key, LockMode::Shared).await?);
         }
-        assert!(!free(&store, 0, b"old", LockMode::Shared).await?);
+        assert!(!is_lock_free(&store, 0, b"old", LockMode::Shared).await?);
         assert!(
-            free(&store, 0, b"read", LockMode::Shared).await? && !free(&store, 0, b"read", LockMode::Exclusive).await?
+            is_lock_free(&store, 0, b"read", LockMode::Shared).await?
+                && !is_lock_free(&store, 0, b"read", LockMode::Exclusive).await?
         );
-        assert!(free(&store, 0, b"late", LockMode::Exclusive).await?);
+        assert!(is_lock_free(&store, 0, b"late", LockMode::Exclusive).await?);
     }
     let waiting = store.begin(TxnOptions::default());
     let (granted, found) =
         tokio::join!(waiting.lock(0, b"old", LockMode::Exclusive, super::WAIT), store.finish("t", true, 0));
     assert!(granted? && found?);
     assert!(waiting.latest(&space, b"old")?.is_none(), "the next lock holder should see the previous holder's commit");
-    assert_eq!(number(&store.begin(TxnOptions::default()), &space, b"new")?, 2);
+    assert_eq!(read_number(&store.begin(TxnOptions::default()), &space, b"new")?, 2);
     let other = store.space("other")?;
-    assert_eq!(all(&store.begin(TxnOptions::default()), &other, false), [(b"empty".to_vec(), vec![])]);
+    assert_eq!(scan_all(&store.begin(TxnOptions::default()), &other, false), [(b"empty".to_vec(), vec![])]);
     assert_eq!(store.fragment_size(&space, 5).rows, 7);
     assert!(!store.finish("t", true, 0).await? && !store.finish("t", false, 0).await?);
     drop(waiting);
-    assert_eq!((store.locked_keys(), names(&store).len()), (0, 0));
+    assert_eq!((store.locked_keys(), prepared_names(&store).len()), (0, 0));
     drop((space, other, store));
-    assert!(names(&open(dir.path())?.0).is_empty());
+    assert!(prepared_names(&open(dir.path())?.0).is_empty());
     Ok(())
 }
 
 #[tokio::test]
-async fn what_is_undone_leaves_nothing() -> TestResult {
+async fn rolled_back_transactions_leave_no_state() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
     let locked = store.begin(TxnOptions::default());
@@ -95,29 +96,32 @@ async fn what_is_undone_leaves_nothing() -> TestResult {
     written.prepare("written").await?;
     let second = store.begin(TxnOptions::default());
     second.lock(0, b"other", LockMode::Exclusive, LockWait::Never).await?;
-    assert_eq!(failure(second.prepare("written").await), Some(ErrorKind::DuplicateObject));
-    assert!(free(&store, 0, b"other", LockMode::Exclusive).await?, "the transaction should have been rolled back");
+    assert_eq!(error_kind(second.prepare("written").await), Some(ErrorKind::DuplicateObject));
+    assert!(
+        is_lock_free(&store, 0, b"other", LockMode::Exclusive).await?,
+        "the transaction should have been rolled back"
+    );
     for bad in ["", "a\0b", &"x".repeat(201)] {
         assert_eq!(
-            failure(store.begin(TxnOptions::default()).prepare(bad).await),
+            error_kind(store.begin(TxnOptions::default()).prepare(bad).await),
             Some(ErrorKind::InvalidParameterValue)
         );
     }
     let idle = store.begin(TxnOptions::default());
     idle.get(&space, b"k")?;
     idle.prepare("idle").await?;
-    assert_eq!(names(&store), ["locked", "written"]);
+    assert_eq!(prepared_names(&store), ["locked", "written"]);
     for name in ["locked", "written"] {
         assert!(store.finish(name, false, 0).await?);
     }
-    assert!(all(&store.begin(TxnOptions::default()), &space, false).is_empty());
+    assert!(scan_all(&store.begin(TxnOptions::default()), &space, false).is_empty());
     assert_eq!(store.locked_keys(), 0);
     Ok(())
 }
 
 /// Requests for the same transaction name in one group commit are executed in submission order.
 #[tokio::test]
-async fn one_name_in_one_group() -> TestResult {
+async fn orders_requests_for_same_name_within_group_commit() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (mut store, mut space) = open(dir.path())?;
     for n in 0..50i64 {
@@ -132,10 +136,10 @@ async fn one_name_in_one_group() -> TestResult {
             drop((a, b, space, store));
             (store, space) = open(dir.path())?;
         }
-        assert_eq!(names(&store), ["t"]);
+        assert_eq!(prepared_names(&store), ["t"]);
         assert!(store.finish("t", n % 2 == 0, 0).await?);
         let txn = store.begin(TxnOptions::default());
-        assert_eq!((number(&txn, &space, b"a")?, number(&txn, &space, b"b")?), (n, n / 2 * 2));
+        assert_eq!((read_number(&txn, &space, b"a")?, read_number(&txn, &space, b"b")?), (n, n / 2 * 2));
     }
     Ok(())
 }
@@ -165,14 +169,14 @@ fn put_values(txn: &Txn, space: &Arc<Space>) -> atoll_model::Result<()> {
 }
 
 #[tokio::test]
-async fn large_transactions() -> TestResult {
+async fn large_prepared_transaction_survives_restart() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, _) = open(dir.path())?;
     prepare_large(&store).await?;
     drop(store);
     let (store, space) = open(dir.path())?;
-    assert!(!free(&store, 2, &(ROWS - 1).to_be_bytes(), LockMode::Shared).await?);
-    assert!(free(&store, 2, &ROWS.to_be_bytes(), LockMode::Shared).await?);
+    assert!(!is_lock_free(&store, 2, &(ROWS - 1).to_be_bytes(), LockMode::Shared).await?);
+    assert!(is_lock_free(&store, 2, &ROWS.to_be_bytes(), LockMode::Shared).await?);
     assert!(store.finish("large", true, 0).await?);
     drop((space, store));
     let (store, space) = open(dir.path())?;
@@ -181,37 +185,37 @@ async fn large_transactions() -> TestResult {
         let space = store.space(site)?;
         assert_eq!(txn.scan(&space, Bound::Unbounded, Bound::Unbounded, false).count(), ROWS as usize);
     }
-    assert!(all(&txn, &space, false).iter().all(|(key, value)| value.len() == 700_000 && value[0] == key[0]));
-    assert_eq!((all(&txn, &space, false).len(), store.locked_keys()), (8, 0));
+    assert!(scan_all(&txn, &space, false).iter().all(|(key, value)| value.len() == 700_000 && value[0] == key[0]));
+    assert_eq!((scan_all(&txn, &space, false).len(), store.locked_keys()), (8, 0));
     Ok(())
 }
 
 /// The key and content of one chunk of a prepare record.
-type Piece = (Vec<u8>, Vec<u8>);
+type RecordChunk = (Vec<u8>, Vec<u8>);
 
 /// Reads the chunks of all prepare records in a closed store.
-fn records(dir: &std::path::Path) -> Result<(fjall::Database, fjall::Keyspace, Vec<Piece>), fjall::Error> {
+fn records(dir: &std::path::Path) -> Result<(fjall::Database, fjall::Keyspace, Vec<RecordChunk>), fjall::Error> {
     let db = fjall::Database::builder(dir.join("lsm")).open()?;
     let records = db.keyspace("prepared", fjall::KeyspaceCreateOptions::default)?;
-    let pieces = records.iter().map(|piece| piece.into_inner().map(|(key, value)| (key.to_vec(), value.to_vec())));
-    let pieces = pieces.collect::<Result<_, _>>()?;
-    Ok((db, records, pieces))
+    let chunks = records.iter().map(|chunk| chunk.into_inner().map(|(key, value)| (key.to_vec(), value.to_vec())));
+    let chunks = chunks.collect::<Result<_, _>>()?;
+    Ok((db, records, chunks))
 }
 
 #[tokio::test]
-async fn damaged_records_are_errors_that_name_them() -> TestResult {
+async fn corrupt_prepare_record_error_names_the_transaction() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
     let txn = store.begin(TxnOptions::default());
     put_values(&txn, &space)?;
     txn.prepare("large").await?;
     drop((txn, space, store));
-    let pieces = records(dir.path())?.2;
-    assert!(pieces.len() > 3 && pieces.iter().all(|(_, piece)| piece.len() < 2 << 20), "{}", pieces.len());
-    let middle = pieces.len() / 2;
-    let refused = |change: &dyn Fn(&mut Vec<u8>)| -> Result<_, Box<dyn std::error::Error>> {
+    let chunks = records(dir.path())?.2;
+    assert!(chunks.len() > 3 && chunks.iter().all(|(_, chunk)| chunk.len() < 2 << 20), "{}", chunks.len());
+    let middle = chunks.len() / 2;
+    let error_after = |change: &dyn Fn(&mut Vec<u8>)| -> Result<_, Box<dyn std::error::Error>> {
         let (db, records, _) = records(dir.path())?;
-        let (key, good) = &pieces[middle];
+        let (key, good) = &chunks[middle];
         let mut bad = good.clone();
         change(&mut bad);
         records.remove(key.clone())?;
@@ -229,18 +233,18 @@ async fn damaged_records_are_errors_that_name_them() -> TestResult {
         drop((records, db));
         Ok(error.kind())
     };
-    assert_eq!(refused(&|piece| piece.clear())?, ErrorKind::DataCorrupted);
-    assert_eq!(refused(&|piece| piece.truncate(1_000))?, ErrorKind::DataCorrupted);
-    assert_eq!(refused(&|piece| piece[500] ^= 1)?, ErrorKind::DataCorrupted);
-    assert_eq!(refused(&|piece| piece[4] += 1)?, ErrorKind::NotSupported);
-    assert_eq!(names(&open(dir.path())?.0), ["large"]);
+    assert_eq!(error_after(&|chunk| chunk.clear())?, ErrorKind::DataCorrupted);
+    assert_eq!(error_after(&|chunk| chunk.truncate(1_000))?, ErrorKind::DataCorrupted);
+    assert_eq!(error_after(&|chunk| chunk[500] ^= 1)?, ErrorKind::DataCorrupted);
+    assert_eq!(error_after(&|chunk| chunk[4] += 1)?, ErrorKind::NotSupported);
+    assert_eq!(prepared_names(&open(dir.path())?.0), ["large"]);
 
     // A crash during the prepare leaves a record without its last chunk. Such a transaction was never prepared.
     let (db, records, _) = records(dir.path())?;
-    records.remove(pieces[pieces.len() - 1].0.clone())?;
+    records.remove(chunks[chunks.len() - 1].0.clone())?;
     drop((records, db));
     let (store, _) = open(dir.path())?;
-    assert_eq!((names(&store).len(), store.locked_keys()), (0, 0));
+    assert_eq!((prepared_names(&store).len(), store.locked_keys()), (0, 0));
     drop(store);
     assert!(self::records(dir.path())?.2.is_empty());
     Ok(())
@@ -254,13 +258,13 @@ async fn prepare_child() -> TestResult {
     let Some(dir) = std::env::var_os("ATOLL_CRASH_DIR") else { return Ok(()) };
     let store = Store::open(dir, options())?;
     let sites = [store.space("north")?, store.space("south")?];
-    if names(&store).is_empty() {
+    if prepared_names(&store).is_empty() {
         let txn = store.begin(TxnOptions::default());
         txn.lock(0, b"stays", LockMode::Exclusive, super::WAIT).await?;
         txn.put(&store.space("main")?, b"stays", b"")?;
         txn.prepare("stays").await?;
     }
-    let mut n = number(&store.begin(TxnOptions::default()), &sites[0], b"n")?;
+    let mut n = read_number(&store.begin(TxnOptions::default()), &sites[0], b"n")?;
     loop {
         n += 1;
         let txn = store.begin(TxnOptions::default());
@@ -276,7 +280,7 @@ async fn prepare_child() -> TestResult {
 }
 
 #[tokio::test]
-async fn killed_processes_keep_what_they_prepared() -> TestResult {
+async fn prepared_transactions_survive_kill() -> TestResult {
     let dir = tempfile::tempdir()?;
     let mut acknowledged = 0;
     for round in 0..8u64 {
@@ -285,11 +289,12 @@ async fn killed_processes_keep_what_they_prepared() -> TestResult {
         acknowledged = child.kill()?.unwrap_or(acknowledged);
         let store = Store::open(dir.path(), options())?;
         let sites = [store.space("north")?, store.space("south")?];
-        let committed = number(&store.begin(TxnOptions::default()), &sites[0], b"n")?;
-        let (stays, prepared): (Vec<String>, Vec<String>) = names(&store).into_iter().partition(|name| name == "stays");
+        let committed = read_number(&store.begin(TxnOptions::default()), &sites[0], b"n")?;
+        let (stays, prepared): (Vec<String>, Vec<String>) =
+            prepared_names(&store).into_iter().partition(|name| name == "stays");
         assert!(prepared.is_empty() || prepared == [(committed + 1).to_string()], "{prepared:?} after {committed}");
-        assert_eq!(free(&store, 0, b"n", LockMode::Shared).await?, prepared.is_empty());
-        assert_eq!(free(&store, 0, b"stays", LockMode::Shared).await?, stays.is_empty());
+        assert_eq!(is_lock_free(&store, 0, b"n", LockMode::Shared).await?, prepared.is_empty());
+        assert_eq!(is_lock_free(&store, 0, b"stays", LockMode::Shared).await?, stays.is_empty());
         assert!(acknowledged == 0 || stays.len() == 1);
         for name in &prepared {
             assert!(store.finish(name, true, 0).await?);
@@ -298,19 +303,19 @@ async fn killed_processes_keep_what_they_prepared() -> TestResult {
         assert!(found >= acknowledged, "acknowledged {acknowledged}, found {found}");
         let txn = store.begin(TxnOptions::default());
         for site in &sites {
-            assert_eq!(number(&txn, site, b"n")?, found, "the transaction should be atomic across both sites");
-            assert_eq!(all(&txn, site, false).len() as i64, found + i64::from(found > 0));
+            assert_eq!(read_number(&txn, site, b"n")?, found, "the transaction should be atomic across both sites");
+            assert_eq!(scan_all(&txn, site, false).len() as i64, found + i64::from(found > 0));
         }
     }
     assert!(acknowledged > 0);
     let (store, space) = open(dir.path())?;
     assert!(store.finish("stays", true, 0).await?);
-    assert_eq!(all(&store.begin(TxnOptions::default()), &space, false), [(b"stays".to_vec(), vec![])]);
+    assert_eq!(scan_all(&store.begin(TxnOptions::default()), &space, false), [(b"stays".to_vec(), vec![])]);
     Ok(())
 }
 
 #[tokio::test]
-async fn there_is_room_to_finish() -> TestResult {
+async fn prepared_transactions_finish_on_full_disk_and_have_memory_limit() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
     for name in ["keep", "undo"] {
@@ -322,9 +327,9 @@ async fn there_is_room_to_finish() -> TestResult {
     let full = StoreOptions { disk_reserve: u64::MAX, ..options() };
     let store = Store::open(dir.path(), full)?;
     let space = store.space("main")?;
-    assert_eq!(failure(put(&store, &space, b"k", 1).await), Some(ErrorKind::DiskFull));
+    assert_eq!(error_kind(put(&store, &space, b"k", 1).await), Some(ErrorKind::DiskFull));
     assert!(store.finish("keep", true, 0).await? && store.finish("undo", false, 0).await?);
-    assert_eq!(all(&store.begin(TxnOptions::default()), &space, false), [(b"keep".to_vec(), vec![])]);
+    assert_eq!(scan_all(&store.begin(TxnOptions::default()), &space, false), [(b"keep".to_vec(), vec![])]);
     drop((space, store));
 
     // The memory used by prepared transactions is limited.
@@ -339,20 +344,20 @@ async fn there_is_room_to_finish() -> TestResult {
             break;
         }
     }
-    assert_eq!(failure(outcome), Some(ErrorKind::OutOfMemory));
+    assert_eq!(error_kind(outcome), Some(ErrorKind::OutOfMemory));
     Ok(())
 }
 
 /// Starts a serializable transaction that reads one key range and one key.
 fn reader(store: &Store, space: &Arc<Space>) -> atoll_model::Result<Txn> {
-    let txn = store.begin(at(SERIALIZABLE));
+    let txn = store.begin(with_isolation(SERIALIZABLE));
     txn.scan(space, Bound::Included(b"b"), Bound::Excluded(b"d"), false).try_for_each(|row| row.map(drop))?;
     txn.get(space, b"k")?;
     Ok(txn)
 }
 
 #[tokio::test]
-async fn what_a_prepared_transaction_has_read_stays() -> TestResult {
+async fn protects_read_set_of_prepared_transaction() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (mut store, mut space) = open(dir.path())?;
     // The prepare fails if the read set changed before it.
@@ -360,7 +365,7 @@ async fn what_a_prepared_transaction_has_read_stays() -> TestResult {
         let txn = reader(&store, &space)?;
         txn.put(&space, b"own", b"")?;
         put(&store, &space, key, 1).await?;
-        assert_eq!(failure(txn.prepare("late").await), Some(ErrorKind::SerializationFailure));
+        assert_eq!(error_kind(txn.prepare("late").await), Some(ErrorKind::SerializationFailure));
     }
     let txn = reader(&store, &space)?;
     txn.put(&space, b"own", b"")?;
@@ -372,10 +377,10 @@ async fn what_a_prepared_transaction_has_read_stays() -> TestResult {
             (store, space) = open(dir.path())?;
         }
         for key in [b"b".as_slice(), b"c", b"cc", b"k"] {
-            assert_eq!(failure(put(&store, &space, key, 2).await), Some(ErrorKind::SerializationFailure), "{key:?}");
+            assert_eq!(error_kind(put(&store, &space, key, 2).await), Some(ErrorKind::SerializationFailure), "{key:?}");
             let other = store.begin(TxnOptions::default());
             other.put(&space, key, b"")?;
-            assert_eq!(failure(other.prepare("other").await), Some(ErrorKind::SerializationFailure), "{key:?}");
+            assert_eq!(error_kind(other.prepare("other").await), Some(ErrorKind::SerializationFailure), "{key:?}");
         }
         for key in [b"a".as_slice(), b"d", b"kk"] {
             put(&store, &space, key, 2).await?;
@@ -388,11 +393,11 @@ async fn what_a_prepared_transaction_has_read_stays() -> TestResult {
 
 /// Of two transactions that each read what the other writes, only one can be prepared.
 #[tokio::test]
-async fn write_skew_over_preparations() -> TestResult {
+async fn prevents_write_skew_between_prepared_transactions() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
     let skewed = |read: &[u8], write: &[u8]| -> atoll_model::Result<Txn> {
-        let txn = store.begin(at(SERIALIZABLE));
+        let txn = store.begin(with_isolation(SERIALIZABLE));
         txn.get(&space, read)?;
         txn.put(&space, write, b"")?;
         Ok(txn)
@@ -401,7 +406,7 @@ async fn write_skew_over_preparations() -> TestResult {
     for (first, second) in [((b"x", b"y"), (b"y", b"x")), ((b"p", b"q"), (b"z", b"p")), ((b"z", b"p"), (b"p", b"q"))] {
         let (a, b) = (skewed(first.0, first.1)?, skewed(second.0, second.1)?);
         a.prepare("a").await?;
-        assert_eq!(failure(b.prepare("b").await), Some(ErrorKind::SerializationFailure));
+        assert_eq!(error_kind(b.prepare("b").await), Some(ErrorKind::SerializationFailure));
         store.finish("a", true, 0).await?;
     }
     // A one-phase commit serializes before a prepared transaction whose writes it did not see.
@@ -412,6 +417,6 @@ async fn write_skew_over_preparations() -> TestResult {
     // it must fail.
     let late = skewed(b"n", b"w")?;
     store.finish("a", true, 0).await?;
-    assert_eq!(failure(late.commit().await), Some(ErrorKind::SerializationFailure));
+    assert_eq!(error_kind(late.commit().await), Some(ErrorKind::SerializationFailure));
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! A model test of several clients that lock, write, prepare and finish transactions, with restarts in between.
 
-use super::{all, open};
+use super::{open, scan_all};
 use atoll_storage::{LockMode, LockWait, Txn, TxnOptions};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -40,12 +40,12 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// The writes and locks of one transaction.
 #[derive(Clone, Default, Debug)]
-struct Work {
+struct ModelTxn {
     writes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     locks: BTreeMap<u8, LockMode>,
 }
 
-impl Work {
+impl ModelTxn {
     fn allows(&self, key: u8, mode: LockMode) -> bool {
         self.locks.get(&key).is_none_or(|held| *held == LockMode::Shared && mode == LockMode::Shared)
     }
@@ -63,8 +63,8 @@ impl Work {
 #[derive(Default)]
 struct Model {
     committed: Map,
-    open: [Work; CLIENTS],
-    prepared: BTreeMap<String, Work>,
+    open: [ModelTxn; CLIENTS],
+    prepared: BTreeMap<String, ModelTxn>,
 }
 
 impl Model {
@@ -94,7 +94,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn prepared_transactions_behave_as_their_model(steps in prop::collection::vec(step(), 1..80)) {
+    fn prepared_transactions_match_the_model(steps in prop::collection::vec(step(), 1..80)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
         let dir = tempfile::tempdir().expect("directory");
         let (mut store, mut space) = open(dir.path()).expect("open");
@@ -132,7 +132,7 @@ proptest! {
                 Step::Rollback(client) => {
                     clients[client].rollback();
                     clients[client] = store.begin(TxnOptions::default());
-                    model.open[client] = Work::default();
+                    model.open[client] = ModelTxn::default();
                 }
                 Step::Prepare(client) => {
                     let name = format!("{number:03}");
@@ -163,7 +163,7 @@ proptest! {
             }
             let names: Vec<String> = store.prepared().into_iter().map(|(name, _)| name.to_string()).collect();
             prop_assert_eq!(names, model.prepared.keys().cloned().collect::<Vec<_>>());
-            let found: Map = all(&store.begin(TxnOptions::default()), &space, false).into_iter().collect();
+            let found: Map = scan_all(&store.begin(TxnOptions::default()), &space, false).into_iter().collect();
             prop_assert_eq!(&found, &model.committed);
         }
     }

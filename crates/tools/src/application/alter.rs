@@ -5,21 +5,21 @@
 
 /// A token: a word, a quoted string, a comma, or a parenthesized group. Also records whether whitespace precedes it.
 #[derive(Clone, Copy)]
-struct Word<'a> {
+struct Token<'a> {
     text: &'a str,
-    is_apart: bool,
+    has_space_before: bool,
 }
 
-impl Word<'_> {
+impl Token<'_> {
     fn is(&self, any: &[&str]) -> bool {
         any.iter().any(|word| word.eq_ignore_ascii_case(self.text))
     }
 }
 
-impl PartialEq for Word<'_> {
+impl PartialEq for Token<'_> {
     fn eq(&self, other: &Self) -> bool {
         match (self.text.strip_prefix('('), other.text.strip_prefix('(')) {
-            (Some(one), Some(other)) => words(one) == words(other),
+            (Some(one), Some(other)) => tokenize(one) == tokenize(other),
             _ if self.text.starts_with(['\'', '"']) => self.text == other.text,
             _ => self.is(&[other.text]),
         }
@@ -28,27 +28,27 @@ impl PartialEq for Word<'_> {
 
 /// Returns the ALTER TABLE statements, one per line. Returns `None` if they cannot express the whole change, or if the
 /// inputs do not define tables.
-pub(super) fn between(old: &str, new: &str) -> Option<String> {
-    let (old, new) = (words(old), words(new));
+pub(super) fn suggest_alter(old: &str, new: &str) -> Option<String> {
+    let (old, new) = (tokenize(old), tokenize(new));
     let (old, new) = (Table::of(&old)?, Table::of(&new)?);
     if old.clauses != new.clauses {
         return None;
     }
-    let mut gone: Vec<_> = old.items.iter().filter(|item| !new.items.contains(item)).collect();
-    let come: Vec<_> = new.items.iter().filter(|item| !old.items.contains(item)).collect();
+    let mut removed: Vec<_> = old.items.iter().filter(|item| !new.items.contains(item)).collect();
+    let added: Vec<_> = new.items.iter().filter(|item| !old.items.contains(item)).collect();
     let mut changes = vec![];
-    for item in come {
+    for item in added {
         if is_constraint(item) {
             changes.push(format!("ADD {}", text(item)));
-        } else if let Some(at) = gone.iter().position(|old| old[0] == item[0]) {
-            changes.extend(of_column(gone.remove(at), item)?);
-        } else if let Some(at) = gone.iter().position(|old| old[1..] == item[1..] && !new.has(old[0])) {
-            changes.push(format!("RENAME COLUMN {} TO {}", gone.remove(at)[0].text, item[0].text));
+        } else if let Some(at) = removed.iter().position(|old| old[0] == item[0]) {
+            changes.extend(column_changes(removed.remove(at), item)?);
+        } else if let Some(at) = removed.iter().position(|old| old[1..] == item[1..] && !new.has(old[0])) {
+            changes.push(format!("RENAME COLUMN {} TO {}", removed.remove(at)[0].text, item[0].text));
         } else {
             changes.push(format!("ADD COLUMN {}", text(item)));
         }
     }
-    for item in gone {
+    for item in removed {
         match &item[..] {
             // Drop the constraint first, because a new one may reuse its name.
             [first, name, ..] if first.is(&["CONSTRAINT"]) => {
@@ -65,35 +65,35 @@ pub(super) fn between(old: &str, new: &str) -> Option<String> {
 struct Table<'a> {
     name: &'a str,
     /// The column and constraint definitions, each with at least one token.
-    items: Vec<Vec<Word<'a>>>,
+    items: Vec<Vec<Token<'a>>>,
     /// The clauses after the column list.
-    clauses: &'a [Word<'a>],
+    clauses: &'a [Token<'a>],
 }
 
 impl<'a> Table<'a> {
-    fn of(statement: &'a [Word<'a>]) -> Option<Self> {
+    fn of(statement: &'a [Token<'a>]) -> Option<Self> {
         let at = statement.iter().position(|word| word.text.starts_with('('))?;
         let (name, head) = statement[..at].split_last()?;
         if !head.iter().all(|word| word.is(&["CREATE", "TABLE", "TOPIC", "IF", "NOT", "EXISTS"])) {
             return None;
         }
-        let list = words(statement[at].text.strip_prefix('(')?.strip_suffix(')')?);
+        let list = tokenize(statement[at].text.strip_prefix('(')?.strip_suffix(')')?);
         let items = list.split(|word| word.text == ",").filter(|item| !item.is_empty()).map(<[_]>::to_vec).collect();
         Some(Table { name: name.text, items, clauses: &statement[at + 1..] })
     }
 
-    fn has(&self, column: Word<'a>) -> bool {
+    fn has(&self, column: Token<'a>) -> bool {
         self.items.iter().any(|item| item[0] == column)
     }
 }
 
-fn is_constraint(item: &[Word<'_>]) -> bool {
+fn is_constraint(item: &[Token<'_>]) -> bool {
     item[0].is(&["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN", "LIKE"])
 }
 
 /// Returns the changes that turn one column definition into another, or `None` if they differ in more than NOT NULL and
 /// DEFAULT.
-fn of_column<'a>(old: &[Word<'a>], new: &[Word<'a>]) -> Option<Vec<String>> {
+fn column_changes<'a>(old: &[Token<'a>], new: &[Token<'a>]) -> Option<Vec<String>> {
     let column = format!("ALTER COLUMN {}", new[0].text);
     let (old, new) = (Column::of(old), Column::of(new));
     let mut changes = vec![];
@@ -112,12 +112,12 @@ fn of_column<'a>(old: &[Word<'a>], new: &[Word<'a>]) -> Option<Vec<String>> {
 struct Column<'a> {
     not_null: bool,
     /// The DEFAULT clause, including the keyword.
-    default: Vec<Word<'a>>,
-    rest: Vec<Word<'a>>,
+    default: Vec<Token<'a>>,
+    rest: Vec<Token<'a>>,
 }
 
 impl<'a> Column<'a> {
-    fn of(definition: &[Word<'a>]) -> Self {
+    fn of(definition: &[Token<'a>]) -> Self {
         const CLAUSES: [&str; 6] = ["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "REFERENCES", "COLLATE"];
         let mut rest = definition.to_vec();
         let not_null = rest.windows(2).position(|pair| pair[0].is(&["NOT"]) && pair[1].is(&["NULL"]));
@@ -132,14 +132,14 @@ impl<'a> Column<'a> {
     }
 }
 
-fn text(words: &[Word<'_>]) -> String {
-    let parts = words.iter().flat_map(|word| [if word.is_apart { " " } else { "" }, word.text]);
+fn text(words: &[Token<'_>]) -> String {
+    let parts = words.iter().flat_map(|word| [if word.has_space_before { " " } else { "" }, word.text]);
     parts.collect::<String>().trim_start().to_owned()
 }
 
 /// Splits SQL into tokens, skipping comments.
-fn words(sql: &str) -> Vec<Word<'_>> {
-    let (mut found, mut at, mut is_apart) = (vec![], 0, false);
+fn tokenize(sql: &str) -> Vec<Token<'_>> {
+    let (mut found, mut at, mut has_space_before) = (vec![], 0, false);
     let (mut depth, mut opened) = (0usize, 0);
     while let Some(first) = sql[at..].chars().next() {
         let rest = &sql[at..];
@@ -163,9 +163,9 @@ fn words(sql: &str) -> Vec<Word<'_>> {
         }
         if depth == 0 {
             if !is_blank {
-                found.push(Word { text: &sql[opened..at], is_apart });
+                found.push(Token { text: &sql[opened..at], has_space_before });
             }
-            is_apart = is_blank;
+            has_space_before = is_blank;
         }
     }
     found
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_spelled_out_wholly_or_not_at_all() {
+    fn suggests_complete_change_or_nothing() {
         let table = |items: &str| format!("CREATE TABLE t (\n id int PRIMARY KEY, -- it's (\n {items})");
         for (old, new, expected) in [
             ("a int", "A  INT, b numeric(5, 2) DEFAULT 1.5", &["ADD COLUMN b numeric(5, 2) DEFAULT 1.5"][..]),
@@ -198,8 +198,8 @@ mod tests {
             ("a int", "a int, b int) WITH (fragments = 2", &[]),
         ] {
             let expected: Vec<String> = expected.iter().map(|change| format!("ALTER TABLE t {change};")).collect();
-            assert_eq!(between(&table(old), &table(new)).unwrap_or_default(), expected.join("\n"), "{new}");
+            assert_eq!(suggest_alter(&table(old), &table(new)).unwrap_or_default(), expected.join("\n"), "{new}");
         }
-        assert_eq!(between("CREATE INDEX i ON t (a)", "CREATE INDEX i ON t (b)"), None);
+        assert_eq!(suggest_alter("CREATE INDEX i ON t (a)", "CREATE INDEX i ON t (b)"), None);
     }
 }

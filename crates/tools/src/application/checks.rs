@@ -18,12 +18,12 @@ use super::{ApplicationError, Result};
 use atoll_cli::term;
 
 /// The timeout and the maximum size of a response.
-const PATIENCE: Duration = Duration::from_secs(60);
-const MAX_ANSWER: usize = 64 << 20;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// How long a GET request is retried until it returns the expected result, because consumers may still be processing
 /// events.
-const SETTLING: Duration = Duration::from_secs(5);
+const GET_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request and its expected response.
 #[derive(Debug, Default, PartialEq)]
@@ -36,7 +36,7 @@ struct Check {
     headers: Vec<(String, String)>,
     body: String,
     status: u16,
-    answer: Option<Value>,
+    expected_body: Option<Value>,
 }
 
 impl Check {
@@ -48,9 +48,9 @@ impl Check {
 /// Runs the checks in order. With `part`, also runs the earlier checks that it may depend on, but shows them only if
 /// they fail. Returns true if no check failed.
 pub(super) async fn run(folder: &Folder, server: SocketAddr, part: Option<&str>) -> Result<bool> {
-    let mut checks = read(&folder.read(Path::new("checks.http"))?)?;
-    let is_meant = |check: &Check| part.is_none_or(|part| check.part() == part);
-    let last = checks.iter().rposition(is_meant).ok_or_else(|| {
+    let mut checks = parse_checks(&folder.read(Path::new("checks.http"))?)?;
+    let is_selected = |check: &Check| part.is_none_or(|part| check.part() == part);
+    let last = checks.iter().rposition(is_selected).ok_or_else(|| {
         let mut parts: Vec<&str> = checks.iter().map(Check::part).collect();
         parts.dedup();
         ApplicationError::Check {
@@ -59,51 +59,51 @@ pub(super) async fn run(folder: &Folder, server: SocketAddr, part: Option<&str>)
         }
     })?;
     checks.truncate(last + 1);
-    let mut known = BTreeMap::new();
+    let mut captures = BTreeMap::new();
     let (mut passed, mut failed) = (0, 0);
     for check in &checks {
-        let outcome = settled(check, server, &mut known).await;
+        let outcome = run_with_retries(check, server, &mut captures).await;
         match &outcome {
-            Ok(()) if is_meant(check) => {
+            Ok(()) if is_selected(check) => {
                 passed += 1;
-                term::say(format_args!("ok      {}", check.title));
+                term::eprint_line(format_args!("ok      {}", check.title));
             }
             Ok(()) => {}
             Err(why) => {
                 failed += 1;
-                term::say(format_args!("FAILED  {} (checks.http:{}): {why}", check.title, check.line));
+                term::eprint_line(format_args!("FAILED  {} (checks.http:{}): {why}", check.title, check.line));
             }
         }
     }
-    term::say(format_args!("{passed} passed, {failed} failed"));
+    term::eprint_line(format_args!("{passed} passed, {failed} failed"));
     Ok(failed == 0)
 }
 
-fn read(text: &str) -> Result<Vec<Check>> {
+fn parse_checks(text: &str) -> Result<Vec<Check>> {
     let mut checks: Vec<Check> = vec![];
     let mut lines = text.lines().zip(1..).peekable();
     while let Some((line, number)) = lines.next() {
-        let wrong = |line, why: &str| Err(ApplicationError::Check { line, why: why.to_owned() });
+        let invalid = |line, why: &str| Err(ApplicationError::Check { line, why: why.to_owned() });
         let Some(title) = line.strip_prefix("###") else {
             if line.trim().is_empty() || line.starts_with('#') || line.starts_with("//") {
                 continue;
             }
-            return wrong(number, "a check must begin with `### part: description`");
+            return invalid(number, "a check must begin with `### part: description`");
         };
         let mut check = Check { title: title.trim().to_owned(), line: number, ..Check::default() };
         while lines.next_if(|(line, _)| line.trim().is_empty() || line.starts_with("# ")).is_some() {}
         let Some((request, at)) = lines.next_if(|(line, _)| !line.starts_with("###")) else {
-            return wrong(number, "expected a request after this title");
+            return invalid(number, "expected a request after this title");
         };
         let mut words = request.split_whitespace();
         (check.method, check.url) = match (words.next(), words.next()) {
             (Some(method), Some(url)) => (method.to_ascii_uppercase(), url.to_owned()),
-            _ => return wrong(at, "invalid request line, expected the form `GET http://localhost:8080/path`"),
+            _ => return invalid(at, "invalid request line, expected the form `GET http://localhost:8080/path`"),
         };
         while let Some((header, at)) = lines.next_if(|(line, _)| !line.trim().is_empty() && status(line).is_none()) {
             match header.split_once(':') {
                 Some((name, value)) => check.headers.push((name.trim().to_owned(), value.trim().to_owned())),
-                None => return wrong(at, "invalid header, expected the form `Name: value`"),
+                None => return invalid(at, "invalid header, expected the form `Name: value`"),
             }
         }
         while let Some((line, _)) = lines.next_if(|(line, _)| !line.starts_with("###") && status(line).is_none()) {
@@ -113,7 +113,7 @@ fn read(text: &str) -> Result<Vec<Check>> {
         check.body = check.body.trim().to_owned();
         check.status = match lines.next_if(|(line, _)| status(line).is_some()).and_then(|(line, _)| status(line)) {
             Some(status) => status,
-            None => return wrong(number, "missing expected response, add a line such as `HTTP 200`"),
+            None => return invalid(number, "missing expected response, add a line such as `HTTP 200`"),
         };
         let (mut expected, mut at) = (String::new(), number);
         while let Some((line, here)) = lines.next_if(|(line, _)| !line.starts_with("###")) {
@@ -123,7 +123,7 @@ fn read(text: &str) -> Result<Vec<Check>> {
         }
         if !expected.trim().is_empty() {
             let parsed = serde_json::from_str(&expected);
-            check.answer =
+            check.expected_body =
                 Some(parsed.map_err(|e| ApplicationError::Check { line: at, why: format!("invalid JSON: {e}") })?);
         }
         checks.push(check);
@@ -138,16 +138,16 @@ fn status(line: &str) -> Option<u16> {
     words.find_map(|word| word.parse().ok().filter(|status| (100..600).contains(status)))
 }
 
-type Known = BTreeMap<String, Value>;
+type Captures = BTreeMap<String, Value>;
 
 /// Replaces each `{{name}}` in a text with its captured value.
-fn filled(text: &str, known: &Known) -> std::result::Result<String, String> {
+fn substitute(text: &str, captures: &Captures) -> std::result::Result<String, String> {
     let (mut out, mut rest) = (String::new(), text);
     while let Some((before, (name, after))) =
         rest.split_once("{{").and_then(|(before, behind)| Some((before, behind.split_once("}}")?)))
     {
         out.push_str(before);
-        match known.get(name.trim()) {
+        match captures.get(name.trim()) {
             Some(Value::String(text)) => out.push_str(text),
             Some(other) => out.push_str(&other.to_string()),
             None => return Err(format!("no response has captured {{{{{}}}}} yet", name.trim())),
@@ -158,23 +158,27 @@ fn filled(text: &str, known: &Known) -> std::result::Result<String, String> {
     Ok(out)
 }
 
-async fn settled(check: &Check, server: SocketAddr, known: &mut Known) -> std::result::Result<(), String> {
+async fn run_with_retries(
+    check: &Check,
+    server: SocketAddr,
+    captures: &mut Captures,
+) -> std::result::Result<(), String> {
     let began = Instant::now();
     loop {
-        let mut tried = known.clone();
-        let outcome = ask(check, server, &mut tried).await;
+        let mut trial = captures.clone();
+        let outcome = run_check(check, server, &mut trial).await;
         if outcome.is_ok() {
-            *known = tried;
+            *captures = trial;
         }
-        if outcome.is_ok() || check.method != "GET" || began.elapsed() > SETTLING {
+        if outcome.is_ok() || check.method != "GET" || began.elapsed() > GET_RETRY_TIMEOUT {
             return outcome;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-async fn ask(check: &Check, server: SocketAddr, known: &mut Known) -> std::result::Result<(), String> {
-    let url = filled(&check.url, known)?;
+async fn run_check(check: &Check, server: SocketAddr, captures: &mut Captures) -> std::result::Result<(), String> {
+    let url = substitute(&check.url, captures)?;
     let (address, path) = match url.strip_prefix("http://") {
         Some(rest) => match rest.find('/') {
             Some(at) => (rest[..at].to_owned(), &rest[at..]),
@@ -185,59 +189,63 @@ async fn ask(check: &Check, server: SocketAddr, known: &mut Known) -> std::resul
     };
     let mut request = Request::builder().method(check.method.as_str()).uri(path);
     for (name, value) in &check.headers {
-        request = request.header(name.as_str(), filled(value, known)?);
+        request = request.header(name.as_str(), substitute(value, captures)?);
     }
     if !check.body.is_empty() && !check.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(CONTENT_TYPE.as_str()))
     {
         request = request.header(CONTENT_TYPE, "application/json");
     }
-    let body = Body::full(filled(&check.body, known)?);
-    let exchange = async { Connection::open(&address).await?.request(request, body, MAX_ANSWER).await };
-    let answered = tokio::time::timeout(PATIENCE, exchange).await;
-    let response = answered.map_err(|_| format!("no response after {} s", PATIENCE.as_secs()))?;
+    let body = Body::full(substitute(&check.body, captures)?);
+    let exchange = async { Connection::open(&address).await?.request(request, body, MAX_RESPONSE_BYTES).await };
+    let answered = tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await;
+    let response = answered.map_err(|_| format!("no response after {} s", RESPONSE_TIMEOUT.as_secs()))?;
     let response = response.map_err(|e| format!("{address}: {e}"))?;
     let (status, text) = (response.status().as_u16(), String::from_utf8_lossy(response.body()));
     let shown = || text.chars().take(500).collect::<String>();
     if status != check.status {
         return Err(format!("got HTTP {status}, expected {}: {}", check.status, shown()));
     }
-    let Some(expected) = &check.answer else { return Ok(()) };
-    let answer = serde_json::from_str(&text).map_err(|_| format!("response is not valid JSON: {}", shown()))?;
-    if fits(expected, &answer, known) { Ok(()) } else { Err(format!("got {}, expected {expected}", shown())) }
+    let Some(expected) = &check.expected_body else { return Ok(()) };
+    let actual = serde_json::from_str(&text).map_err(|_| format!("response is not valid JSON: {}", shown()))?;
+    if matches_expected(expected, &actual, captures) {
+        Ok(())
+    } else {
+        Err(format!("got {}, expected {expected}", shown()))
+    }
 }
 
 /// Returns true if a response matches the expected value. Captures the values of names that are not set yet.
-fn fits(expected: &Value, answer: &Value, known: &mut Known) -> bool {
-    match (expected, answer) {
-        (Value::String(text), _) if name(text).is_some() => {
-            let name = name(text).unwrap_or_default();
-            *known.entry(name.to_owned()).or_insert_with(|| answer.clone()) == *answer
+fn matches_expected(expected: &Value, actual: &Value, captures: &mut Captures) -> bool {
+    match (expected, actual) {
+        (Value::String(text), _) if capture_name(text).is_some() => {
+            let name = capture_name(text).unwrap_or_default();
+            *captures.entry(name.to_owned()).or_insert_with(|| actual.clone()) == *actual
         }
-        (Value::Object(expected), Value::Object(answer)) => {
-            expected.iter().all(|(key, expected)| answer.get(key).is_some_and(|answer| fits(expected, answer, known)))
-        }
+        (Value::Object(expected), Value::Object(actual)) => expected
+            .iter()
+            .all(|(key, expected)| actual.get(key).is_some_and(|actual| matches_expected(expected, actual, captures))),
         // The expected rows must all appear, in order.
-        (Value::Array(expected), Value::Array(answer)) => {
-            let mut rows = answer.iter();
-            expected.len() <= answer.len()
-                && (!expected.is_empty() || answer.is_empty())
+        (Value::Array(expected), Value::Array(actual)) => {
+            let mut rows = actual.iter();
+            expected.len() <= actual.len()
+                && (!expected.is_empty() || actual.is_empty())
                 && expected.iter().all(|expected| {
                     rows.any(|row| {
-                        let mut tried = known.clone();
-                        let fits = fits(expected, row, &mut tried);
+                        let mut trial = captures.clone();
+                        let fits = matches_expected(expected, row, &mut trial);
                         if fits {
-                            *known = tried;
+                            *captures = trial;
                         }
                         fits
                     })
                 })
         }
-        _ => expected == answer,
+        _ => expected == actual,
     }
 }
 
 /// Returns the name in `{{name}}`.
-fn name(text: &str) -> Option<&str> {
+fn capture_name(text: &str) -> Option<&str> {
     text.strip_prefix("{{")?.strip_suffix("}}").map(str::trim)
 }
 
@@ -247,20 +255,20 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn checks_are_read() {
+    fn parses_checks() {
         let text = "# why\n\n### write: a post\nPOST http://localhost:8081/api/posts\nContent-Type: application/json\n\n\
                     {\"a\": 1,\n \"b\": 2}\n\nHTTP 201\n{\"id\": \"{{post}}\"}\n\n### read: it\r\n\r\nGET /api/{{post}}\r\nHTTP/1.1 404\r\n";
-        let checks = read(text).expect("two checks");
+        let checks = parse_checks(text).expect("two checks");
         assert_eq!(checks.len(), 2);
         let [first, second] = &checks[..] else { panic!("{checks:?}") };
         assert_eq!((first.part(), first.line, first.status), ("write", 3, 201));
         assert_eq!(first.headers, [("Content-Type".to_owned(), "application/json".to_owned())]);
         assert_eq!(
-            (first.body.as_str(), &first.answer),
+            (first.body.as_str(), &first.expected_body),
             ("{\"a\": 1,\n \"b\": 2}", &Some(json!({ "id": "{{post}}" })))
         );
         assert_eq!((second.method.as_str(), second.url.as_str(), second.status), ("GET", "/api/{{post}}", 404));
-        assert_eq!(second.answer, None);
+        assert_eq!(second.expected_body, None);
         for (text, line) in [
             ("GET /x", 1),
             ("### a", 1),
@@ -269,21 +277,27 @@ mod tests {
             ("### a\nGET /x\nnonsense\nHTTP 200", 3),
             ("### a\nGET /x\nHTTP 200\n{", 4),
         ] {
-            assert!(matches!(read(text), Err(ApplicationError::Check { line: at, .. }) if at == line), "{text:?}");
+            assert!(
+                matches!(parse_checks(text), Err(ApplicationError::Check { line: at, .. }) if at == line),
+                "{text:?}"
+            );
         }
     }
 
     #[test]
-    fn answers_may_say_more() {
-        let mut known = Known::new();
-        assert!(fits(&json!({ "id": "{{id}}" }), &json!({ "id": 7, "more": true }), &mut known));
-        assert_eq!(filled("/a/{{id}}/{{ id }}", &known), Ok("/a/7/7".to_owned()));
-        assert!(filled("{{other}}", &known).is_err());
-        assert!(!fits(&json!({ "id": "{{id}}" }), &json!({ "id": 8 }), &mut known));
+    fn responses_may_contain_extra_data() {
+        let mut captures = Captures::new();
+        assert!(matches_expected(&json!({ "id": "{{id}}" }), &json!({ "id": 7, "more": true }), &mut captures));
+        assert_eq!(substitute("/a/{{id}}/{{ id }}", &captures), Ok("/a/7/7".to_owned()));
+        assert!(substitute("{{other}}", &captures).is_err());
+        assert!(!matches_expected(&json!({ "id": "{{id}}" }), &json!({ "id": 8 }), &mut captures));
         let rows = json!([{ "n": 1, "k": "a" }, { "n": 2, "k": "b" }, { "n": 3, "k": "c" }]);
-        assert!(fits(&json!([{ "n": 1 }, { "n": 3, "k": "{{k}}" }]), &rows, &mut known));
-        assert_eq!(known.get("k"), Some(&json!("c")));
-        assert!(!fits(&json!([{ "n": 3 }, { "n": 1 }]), &rows, &mut known));
-        assert!(!fits(&json!([]), &rows, &mut known) && fits(&json!([]), &json!([]), &mut known));
+        assert!(matches_expected(&json!([{ "n": 1 }, { "n": 3, "k": "{{k}}" }]), &rows, &mut captures));
+        assert_eq!(captures.get("k"), Some(&json!("c")));
+        assert!(!matches_expected(&json!([{ "n": 3 }, { "n": 1 }]), &rows, &mut captures));
+        assert!(
+            !matches_expected(&json!([]), &rows, &mut captures)
+                && matches_expected(&json!([]), &json!([]), &mut captures)
+        );
     }
 }

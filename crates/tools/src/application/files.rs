@@ -1,6 +1,6 @@
 //! Reads an application's SQL files and applies the statements that the database does not have yet.
 //!
-//! Invariant: each statement is applied once, in the same transaction as its record in the table [`APPLIED`], so an
+//! Invariant: each statement is applied once, in the same transaction as its record in the table [`APPLIED_TABLE`], so an
 //! interrupted `atoll up` resumes where it stopped. A changed endpoint or consumer replaces the old one. A changed
 //! definition of any other object is rejected, because the object may contain rows.
 
@@ -9,15 +9,15 @@ use std::path::Path;
 
 use super::folder::{Folder, Manifest};
 use super::{ApplicationError, Result, alter};
-use crate::placement::{Placement, made_by};
+use crate::placement::{Placement, created_site_name};
 use crate::sql::{Piece, Splitter};
 use atoll_cli::client::{Client, ClientError, Row, quote_literal};
 
 /// The table that records the applied statements.
-const APPLIED: &str = "atoll_applied";
+const APPLIED_TABLE: &str = "atoll_applied";
 
 /// The advisory lock key that keeps concurrent commands from applying statements twice.
-const LOCK: i64 = 0x0061_746f_6c6c;
+const APPLY_LOCK_KEY: i64 = 0x0061_746f_6c6c;
 
 /// One SQL file.
 pub(super) struct File {
@@ -62,7 +62,7 @@ pub(super) fn read(folder: &Folder, manifest: &Manifest) -> Result<Vec<File>> {
 
 /// Returns the names of the sites that the files create.
 pub(super) fn sites(files: &[File]) -> Vec<String> {
-    files.iter().flat_map(|file| &file.statements).filter_map(|statement| made_by(&statement.sql)).collect()
+    files.iter().flat_map(|file| &file.statements).filter_map(|statement| created_site_name(&statement.sql)).collect()
 }
 
 fn statements(file: &str, text: &str) -> Result<Vec<Statement>> {
@@ -71,7 +71,7 @@ fn statements(file: &str, text: &str) -> Result<Vec<Statement>> {
     pieces.extend(splitter.finish());
     let mut found = vec![];
     for piece in pieces {
-        let refused = |line, why: &str| {
+        let rejected = |line, why: &str| {
             Err(ApplicationError::Statement {
                 file: file.to_owned(),
                 line,
@@ -79,13 +79,13 @@ fn statements(file: &str, text: &str) -> Result<Vec<Statement>> {
             })
         };
         match piece {
-            Piece::Meta(_, line) => return refused(line, "a backslash command is not allowed in an application file"),
+            Piece::Meta(_, line) => return rejected(line, "a backslash command is not allowed in an application file"),
             Piece::Statement(whole, line) => {
                 let sql = without_comments(&whole);
                 let line = line + whole[..whole.len() - sql.len()].matches('\n').count();
                 let sql = sql.trim_end().trim_end_matches(';').trim_end().to_owned();
-                if let Some(why) = out_of_place(&sql) {
-                    return refused(line, why);
+                if let Some(why) = disallowed_reason(&sql) {
+                    return rejected(line, why);
                 }
                 if !sql.is_empty() {
                     found.push(Statement { sql, line });
@@ -98,10 +98,12 @@ fn statements(file: &str, text: &str) -> Result<Vec<Statement>> {
 
 /// Returns the reason why a statement is not allowed in an application file, whose statements are applied separately
 /// and recorded.
-fn out_of_place(sql: &str) -> Option<&'static str> {
+fn disallowed_reason(sql: &str) -> Option<&'static str> {
     let first = sql.split_whitespace().next()?.to_ascii_uppercase();
     let lower = sql.to_ascii_lowercase();
-    let is_role = ["ROLE", "USER"].iter().any(|kind| starts(sql, &["CREATE", kind]) || starts(sql, &["ALTER", kind]));
+    let is_role = ["ROLE", "USER"]
+        .iter()
+        .any(|kind| starts_with_words(sql, &["CREATE", kind]) || starts_with_words(sql, &["ALTER", kind]));
     match first.as_str() {
         "COPY" => Some("COPY is not allowed in an application file"),
         "BEGIN" | "START" | "COMMIT" | "END" | "ROLLBACK" | "SAVEPOINT" | "RELEASE" => Some(
@@ -114,7 +116,7 @@ transaction",
         _ if is_role && lower.contains("password '") && !lower.contains("password 'scram-sha-256$") => {
             Some("a password is not allowed in an application file, because its statements are stored in the database")
         }
-        _ if lower.contains("://") && lower.contains('@') && made_by(sql).is_some() => Some(
+        _ if lower.contains("://") && lower.contains('@') && created_site_name(sql).is_some() => Some(
             "a URL with a password belongs in [sites] of atoll.toml, because the statements of an application \
 file are stored in the database",
         ),
@@ -126,35 +128,35 @@ file are stored in the database",
 fn without_comments(sql: &str) -> &str {
     let mut rest = sql.trim_start();
     loop {
-        let behind = if let Some(comment) = rest.strip_prefix("--") {
-            comment.split_once(['\n', '\r']).map_or("", |(_, behind)| behind)
+        let after = if let Some(comment) = rest.strip_prefix("--") {
+            comment.split_once(['\n', '\r']).map_or("", |(_, after)| after)
         } else if rest.starts_with("/*") {
             match rest.split_once("*/") {
-                Some((_, behind)) => behind,
+                Some((_, after)) => after,
                 None => return rest,
             }
         } else {
             return rest;
         };
-        rest = behind.trim_start();
+        rest = after.trim_start();
     }
 }
 
-fn starts(sql: &str, words: &[&str]) -> bool {
+fn starts_with_words(sql: &str, words: &[&str]) -> bool {
     let mut found = sql.split_whitespace();
     words.iter().all(|word| found.next().is_some_and(|other| other.eq_ignore_ascii_case(word)))
 }
 
 /// The object that a statement creates, used to match a changed statement with its old version.
 #[derive(PartialEq, Eq)]
-enum Made {
+enum CreatedObject {
     /// An endpoint or consumer, named as in a DROP statement.
-    Stored(String),
+    Replaceable(String),
     /// Any other object, by kind and name.
     Other(String),
 }
 
-fn made(sql: &str) -> Option<Made> {
+fn created_object(sql: &str) -> Option<CreatedObject> {
     let mut words = sql.split_whitespace().filter(|word| !word.is_empty());
     let first = words.next()?;
     let mut rest = words.skip_while(|word| {
@@ -165,19 +167,19 @@ fn made(sql: &str) -> Option<Made> {
     let kind = rest.next().filter(|_| first.eq_ignore_ascii_case("CREATE"))?.to_ascii_uppercase();
     if kind == "ENDPOINT" {
         let (method, path) = (rest.next()?.to_ascii_uppercase(), rest.next()?);
-        return Some(Made::Stored(format!("{kind} {method} {path}")));
+        return Some(CreatedObject::Replaceable(format!("{kind} {method} {path}")));
     }
     if kind == "CONSUMER" {
         let name = rest.next()?;
         let name = if name.starts_with('"') { name.to_owned() } else { name.to_ascii_lowercase() };
-        return Some(Made::Stored(format!("{kind} {name}")));
+        return Some(CreatedObject::Replaceable(format!("{kind} {name}")));
     }
     let mut names = rest.skip_while(|word| {
         ["IF", "NOT", "EXISTS", "CONCURRENTLY"].iter().any(|other| other.eq_ignore_ascii_case(word))
     });
     let name = names.next()?.split('(').next()?.to_ascii_lowercase();
     // An index may be unnamed.
-    (!name.is_empty() && name != "on").then(|| Made::Other(format!("{} {name}", kind.to_lowercase())))
+    (!name.is_empty() && name != "on").then(|| CreatedObject::Other(format!("{} {name}", kind.to_lowercase())))
 }
 
 /// A statement that has already been applied.
@@ -194,14 +196,14 @@ pub(super) async fn apply(
     placement: &Placement,
     moved: &Placement,
 ) -> Result<Changes> {
-    client.query(&format!("SELECT pg_advisory_lock({LOCK})")).await?;
+    client.query(&format!("SELECT pg_advisory_lock({APPLY_LOCK_KEY})")).await?;
     client
         .query(&format!(
-            "CREATE TABLE IF NOT EXISTS {APPLIED} (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, \
+            "CREATE TABLE IF NOT EXISTS {APPLIED_TABLE} (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, \
              file text NOT NULL, statement text NOT NULL, applied_at timestamptz NOT NULL DEFAULT now())"
         ))
         .await?;
-    lead_to_servers(client, moved).await?;
+    redirect_sites(client, moved).await?;
     let mut changes = Changes::default();
     // Run a second pass to recreate objects that a new statement dropped as dependents.
     if bring_up_to_date(client, files, placement, &mut changes).await? {
@@ -218,13 +220,13 @@ async fn bring_up_to_date(
     changes: &mut Changes,
 ) -> Result<bool> {
     let before = (changes.applied, changes.replaced, changes.dropped);
-    let found = client.query(&format!("SELECT id, statement FROM {APPLIED} ORDER BY id")).await?;
+    let found = client.query(&format!("SELECT id, statement FROM {APPLIED_TABLE} ORDER BY id")).await?;
     let text = |row: &Row, at| row.get(at).map(|text| text.into_owned()).unwrap_or_default();
     let mut applied: Vec<Applied> =
         found.rows.iter().map(|row| Applied { id: text(row, 0), sql: text(row, 1) }).collect();
     // Drop first, because removed objects may conflict with new ones.
-    changes.dropped += drop_stored(client, files, &mut applied).await?;
-    forget_dropped_topics(client, &mut applied).await?;
+    changes.dropped += drop_removed_objects(client, files, &mut applied).await?;
+    remove_dropped_topic_records(client, &mut applied).await?;
     let mut new = vec![];
     for file in files {
         for statement in &file.statements {
@@ -236,31 +238,33 @@ async fn bring_up_to_date(
         }
     }
     for (file, statement) in new {
-        let refused = |why: String| ApplicationError::Statement { file: file.name.clone(), line: statement.line, why };
-        let made = made(&statement.sql);
-        let old = applied.iter().position(|old| made.is_some() && self::made(&old.sql) == made);
+        let rejected = |why: String| ApplicationError::Statement { file: file.name.clone(), line: statement.line, why };
+        let created = created_object(&statement.sql);
+        let old = applied.iter().position(|old| created.is_some() && created_object(&old.sql) == created);
         let old = old.map(|at| applied.remove(at));
-        let kept = |what: &str| {
-            let change = match old.as_ref().and_then(|old| alter::between(&old.sql, &statement.sql)) {
+        let already_exists = |object: &str| {
+            let change = match old.as_ref().and_then(|old| alter::suggest_alter(&old.sql, &statement.sql)) {
                 Some(statements) => format!("this after it:\n{statements}"),
                 None => "an ALTER statement that makes the change".to_owned(),
             };
-            refused(format!(
-                "{what} already exists and was created by a different statement. Restore the original statement, and \
+            rejected(format!(
+                "{object} already exists and was created by a different statement. Restore the original statement, and \
 add {change}"
             ))
         };
-        let what = match &made {
-            Some(Made::Other(what)) if old.is_some() && !replaces(&statement.sql) => Some(what),
+        let object = match &created {
+            Some(CreatedObject::Other(object)) if old.is_some() && !replaces(&statement.sql) => Some(object),
             _ => None,
         };
         // With IF NOT EXISTS, the statement would succeed without changing anything.
-        if let Some(what) = what.filter(|_| statement.sql.to_ascii_uppercase().contains("IF NOT EXISTS")) {
-            return Err(kept(what));
+        if let Some(object) = object.filter(|_| statement.sql.to_ascii_uppercase().contains("IF NOT EXISTS")) {
+            return Err(already_exists(object));
         }
-        run(client, file, statement, old.as_ref(), placement).await.map_err(|error| match (error, what) {
-            (ClientError::Server(error), Some(what)) if ["42P07", "42710"].contains(&error.code.as_str()) => kept(what),
-            (ClientError::Server(error), _) => refused(error.render(&statement.sql).trim_end().to_owned()),
+        run(client, file, statement, old.as_ref(), placement).await.map_err(|error| match (error, object) {
+            (ClientError::Server(error), Some(object)) if ["42P07", "42710"].contains(&error.code.as_str()) => {
+                already_exists(object)
+            }
+            (ClientError::Server(error), _) => rejected(error.render(&statement.sql).trim_end().to_owned()),
             (other, _) => other.into(),
         })?;
         if old.is_some() { changes.replaced += 1 } else { changes.applied += 1 }
@@ -269,8 +273,8 @@ add {change}"
 }
 
 /// Redirects existing sites to the servers that `placement` names.
-async fn lead_to_servers(client: &mut Client, placement: &Placement) -> Result<()> {
-    for (site, change) in placement.moves() {
+async fn redirect_sites(client: &mut Client, placement: &Placement) -> Result<()> {
+    for (site, change) in placement.redirect_statements() {
         let engine = format!("SELECT engine FROM atoll.sites WHERE name = {}", quote_literal(site));
         let found = client.query(&engine).await?;
         match found.rows.first().and_then(|row| row.get(0)).as_deref() {
@@ -285,59 +289,64 @@ async fn lead_to_servers(client: &mut Client, placement: &Placement) -> Result<(
 /// Drops the endpoints and consumers that are no longer in any file, and removes their records and those of their
 /// grants. Also removes the records of those that were dropped manually, so that they are recreated. Returns the number
 /// dropped.
-async fn drop_stored(client: &mut Client, files: &[File], applied: &mut Vec<Applied>) -> Result<usize> {
-    let there = "SELECT 'ENDPOINT ' || method || ' ' || quote_literal(path) FROM atoll.endpoints \
+async fn drop_removed_objects(client: &mut Client, files: &[File], applied: &mut Vec<Applied>) -> Result<usize> {
+    let existing = "SELECT 'ENDPOINT ' || method || ' ' || quote_literal(path) FROM atoll.endpoints \
                  UNION ALL SELECT 'CONSUMER ' || quote_ident(name) FROM atoll.consumers";
-    let there = client.query(there).await?;
-    let there: Vec<String> = there.rows.iter().filter_map(|row| row.get(0).map(|name| name.into_owned())).collect();
-    let wanted: Vec<Made> =
-        files.iter().flat_map(|file| &file.statements).filter_map(|statement| made(&statement.sql)).collect();
-    let gone: Vec<String> = applied
+    let existing = client.query(existing).await?;
+    let existing: Vec<String> =
+        existing.rows.iter().filter_map(|row| row.get(0).map(|name| name.into_owned())).collect();
+    let wanted: Vec<CreatedObject> =
+        files.iter().flat_map(|file| &file.statements).filter_map(|statement| created_object(&statement.sql)).collect();
+    let removed: Vec<String> = applied
         .iter()
-        .filter_map(|old| match made(&old.sql)? {
-            Made::Stored(name) => Some(name),
-            Made::Other(_) => None,
+        .filter_map(|old| match created_object(&old.sql)? {
+            CreatedObject::Replaceable(name) => Some(name),
+            CreatedObject::Other(_) => None,
         })
-        .filter(|name| !there.contains(name) || !wanted.contains(&Made::Stored(name.clone())))
+        .filter(|name| !existing.contains(name) || !wanted.contains(&CreatedObject::Replaceable(name.clone())))
         .collect();
-    for name in &gone {
+    for name in &removed {
         let is_about = |old: &Applied| {
             let words: Vec<&str> = old.sql.split_whitespace().collect();
-            let is_grant = starts(&old.sql, &["GRANT"]) || starts(&old.sql, &["REVOKE"]);
+            let is_grant = starts_with_words(&old.sql, &["GRANT"]) || starts_with_words(&old.sql, &["REVOKE"]);
             let names_it = || words.join(" ").to_ascii_lowercase().contains(&name.to_ascii_lowercase());
-            made(&old.sql) == Some(Made::Stored(name.clone())) || is_grant && names_it()
+            created_object(&old.sql) == Some(CreatedObject::Replaceable(name.clone())) || is_grant && names_it()
         };
-        let notes: Vec<String> = applied.iter().filter(|old| is_about(old)).map(|old| old.id.clone()).collect();
-        let forget = format!("DELETE FROM {APPLIED} WHERE id IN ({})", notes.join(", "));
-        in_one(client, &format!("DROP {}", name.replacen(' ', " IF EXISTS ", 1)), &forget).await?;
-        applied.retain(|old| !notes.contains(&old.id));
+        let record_ids: Vec<String> = applied.iter().filter(|old| is_about(old)).map(|old| old.id.clone()).collect();
+        let delete_records = format!("DELETE FROM {APPLIED_TABLE} WHERE id IN ({})", record_ids.join(", "));
+        run_in_transaction(client, &format!("DROP {}", name.replacen(' ', " IF EXISTS ", 1)), &delete_records).await?;
+        applied.retain(|old| !record_ids.contains(&old.id));
     }
-    Ok(gone.iter().filter(|name| there.contains(name)).count())
+    Ok(removed.iter().filter(|name| existing.contains(name)).count())
 }
 
 /// Removes the records of topics that were dropped manually, so that they are recreated.
-async fn forget_dropped_topics(client: &mut Client, applied: &mut Vec<Applied>) -> Result<()> {
+async fn remove_dropped_topic_records(client: &mut Client, applied: &mut Vec<Applied>) -> Result<()> {
     // If the files themselves drop or rename objects, a missing topic may be intentional.
-    if applied.iter().any(|old| starts(&old.sql, &["DROP"]) || old.sql.to_ascii_uppercase().contains("RENAME TO")) {
+    if applied
+        .iter()
+        .any(|old| starts_with_words(&old.sql, &["DROP"]) || old.sql.to_ascii_uppercase().contains("RENAME TO"))
+    {
         return Ok(());
     }
-    let there = client.query("SELECT name FROM atoll.topics").await?;
-    let there: Vec<String> = there.rows.iter().filter_map(|row| Some(row.get(0)?.into_owned())).collect();
+    let existing = client.query("SELECT name FROM atoll.topics").await?;
+    let existing: Vec<String> = existing.rows.iter().filter_map(|row| Some(row.get(0)?.into_owned())).collect();
     let is_gone = |old: &mut Applied| {
-        let Some(Made::Other(what)) = made(&old.sql) else { return false };
-        what.strip_prefix("topic ")
-            .is_some_and(|name| !name.contains(['"', '.']) && !there.iter().any(|topic| topic == name))
+        let Some(CreatedObject::Other(object)) = created_object(&old.sql) else { return false };
+        object
+            .strip_prefix("topic ")
+            .is_some_and(|name| !name.contains(['"', '.']) && !existing.iter().any(|topic| topic == name))
     };
-    let gone: Vec<String> = applied.extract_if(.., is_gone).map(|old| old.id).collect();
-    if !gone.is_empty() {
-        client.query(&format!("DELETE FROM {APPLIED} WHERE id IN ({})", gone.join(", "))).await?;
+    let removed: Vec<String> = applied.extract_if(.., is_gone).map(|old| old.id).collect();
+    if !removed.is_empty() {
+        client.query(&format!("DELETE FROM {APPLIED_TABLE} WHERE id IN ({})", removed.join(", "))).await?;
     }
     Ok(())
 }
 
 /// Returns true for a CREATE OR REPLACE statement.
 fn replaces(sql: &str) -> bool {
-    starts(sql, &["CREATE", "OR", "REPLACE"])
+    starts_with_words(sql, &["CREATE", "OR", "REPLACE"])
 }
 
 /// Runs and records a new statement, replacing the record of `old` if it is given.
@@ -348,36 +357,37 @@ async fn run(
     old: Option<&Applied>,
     placement: &Placement,
 ) -> std::result::Result<(), ClientError> {
-    let sql = match made(&statement.sql) {
-        Some(Made::Stored(_)) if !replaces(&statement.sql) => {
-            format!("CREATE OR REPLACE {}", without_first(&statement.sql))
+    let sql = match created_object(&statement.sql) {
+        Some(CreatedObject::Replaceable(_)) if !replaces(&statement.sql) => {
+            format!("CREATE OR REPLACE {}", without_first_word(&statement.sql))
         }
         _ => placement.apply(statement.sql.clone()),
     };
-    let note = format!(
-        "INSERT INTO {APPLIED} (file, statement) VALUES ({}, {})",
+    let record = format!(
+        "INSERT INTO {APPLIED_TABLE} (file, statement) VALUES ({}, {})",
         quote_literal(&file.name),
         quote_literal(&statement.sql)
     );
-    if made_by(&statement.sql).is_none() {
-        let forget = old.map(|old| format!("; DELETE FROM {APPLIED} WHERE id = {}", old.id)).unwrap_or_default();
-        return in_one(client, &sql, &format!("{note}{forget}")).await;
+    if created_site_name(&statement.sql).is_none() {
+        let delete_records =
+            old.map(|old| format!("; DELETE FROM {APPLIED_TABLE} WHERE id = {}", old.id)).unwrap_or_default();
+        return run_in_transaction(client, &sql, &format!("{record}{delete_records}")).await;
     }
     // A site is created in its own transaction, because it must be open before anything is stored on it.
     match client.query(&sql).await {
         // An earlier run created the site but was interrupted before recording it.
         Err(error) if error.sqlstate() == Some("42710") && old.is_none() => {}
-        made => drop(made?),
+        created => drop(created?),
     }
-    client.query(&note).await.map(|_| ())
+    client.query(&record).await.map(|_| ())
 }
 
 /// Runs a statement and the statements that record it in one transaction.
-async fn in_one(client: &mut Client, sql: &str, note: &str) -> std::result::Result<(), ClientError> {
+async fn run_in_transaction(client: &mut Client, sql: &str, record: &str) -> std::result::Result<(), ClientError> {
     client.query("BEGIN").await?;
     let run = async {
         client.query(sql).await?;
-        client.query(note).await
+        client.query(record).await
     };
     let outcome = run.await;
     let ended = client.query(if outcome.is_ok() { "COMMIT" } else { "ROLLBACK" }).await;
@@ -385,7 +395,7 @@ async fn in_one(client: &mut Client, sql: &str, note: &str) -> std::result::Resu
 }
 
 /// Returns a statement without its first word.
-fn without_first(sql: &str) -> &str {
+fn without_first_word(sql: &str) -> &str {
     sql.trim_start().trim_start_matches(|c: char| !c.is_whitespace()).trim_start()
 }
 
@@ -394,12 +404,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_read_statement_by_statement() {
+    fn splits_files_into_statements() {
         let text = "-- a\n/* b */ CREATE TABLE t (id int);\r\n\n-- c\nSELECT ';' ;;";
         let read: Vec<(String, usize)> =
             statements("f", text).expect("two statements").into_iter().map(|s| (s.sql, s.line)).collect();
         assert_eq!(read, [("CREATE TABLE t (id int)".to_owned(), 2), ("SELECT ';'".to_owned(), 5)]);
-        for refused in [
+        for rejected in [
             "\\i other.sql",
             "COPY t FROM STDIN;",
             "BEGIN;",
@@ -407,14 +417,17 @@ mod tests {
             "CREATE ROLE ann LOGIN PASSWORD 'secret';",
             "CREATE SITE s ENGINE postgres OPTIONS (url 'postgres://a:secret@h/d');",
         ] {
-            assert!(matches!(statements("f", refused), Err(ApplicationError::Statement { line: 1, .. })), "{refused}");
+            assert!(
+                matches!(statements("f", rejected), Err(ApplicationError::Statement { line: 1, .. })),
+                "{rejected}"
+            );
         }
     }
 
     #[test]
-    fn what_a_statement_makes_is_known_again() {
-        let name = |sql: &str| match made(sql) {
-            Some(Made::Stored(name) | Made::Other(name)) => name,
+    fn identifies_created_object() {
+        let name = |sql: &str| match created_object(sql) {
+            Some(CreatedObject::Replaceable(name) | CreatedObject::Other(name)) => name,
             None => String::new(),
         };
         for (sql, expected) in [
@@ -430,6 +443,6 @@ mod tests {
         ] {
             assert_eq!(name(sql), expected, "{sql}");
         }
-        assert_eq!(without_first("CREATE \n ENDPOINT GET"), "ENDPOINT GET");
+        assert_eq!(without_first_word("CREATE \n ENDPOINT GET"), "ENDPOINT GET");
     }
 }

@@ -20,7 +20,7 @@ use atoll_server::{password, text_file};
 const MANIFEST: &str = "atoll.toml";
 
 /// The state directory inside the application's folder.
-const KEPT: &str = ".atoll";
+const STATE_DIR: &str = ".atoll";
 
 /// The contents of `atoll.toml`, before variables are expanded.
 #[derive(Deserialize)]
@@ -49,7 +49,7 @@ impl Manifest {
     /// Returns the placement of the files' sites. Command-line arguments take precedence over the manifest.
     pub fn placement(&self, known: &[String], args: &[SiteArg]) -> Result<Placement> {
         let mut placed = args.to_vec();
-        for (name, url) in self.sites.iter().filter(|(name, _)| !args.iter().any(|arg| arg.is_of(name))) {
+        for (name, url) in self.sites.iter().filter(|(name, _)| !args.iter().any(|arg| arg.names_site(name))) {
             let url = self.variables.expand(&format!("sites.{name}"), url).map_err(invalid_manifest)?;
             placed.push(SiteArg::from(format!("{name}={url}")));
         }
@@ -92,8 +92,8 @@ impl Folder {
     }
 
     /// Returns the path of a file in the state directory.
-    pub fn kept(&self, file: &str) -> PathBuf {
-        self.0.join(KEPT).join(file)
+    pub fn state_path(&self, file: &str) -> PathBuf {
+        self.0.join(STATE_DIR).join(file)
     }
 
     /// Reads a file in the application's folder.
@@ -109,15 +109,15 @@ impl Folder {
 
     /// Writes a file in the state directory.
     pub fn write(&self, file: &str, text: &str) -> Result<()> {
-        let path = self.kept(file);
-        fs::create_dir_all(self.0.join(KEPT))
+        let path = self.state_path(file);
+        fs::create_dir_all(self.0.join(STATE_DIR))
             .and_then(|()| fs::write(&path, text))
             .map_err(|source| ApplicationError::File { path, source })
     }
 
     /// Writes a state file that only its owner may read. Call [`Folder::prepare`] first.
     pub fn write_private(&self, file: &str, text: &str) -> Result<()> {
-        let path = self.kept(file);
+        let path = self.state_path(file);
         // The mode applies only to a new file.
         let _ = fs::remove_file(&path);
         let created = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
@@ -128,7 +128,7 @@ impl Folder {
 
     /// Removes the state directory and returns its path.
     pub fn remove(&self) -> Result<PathBuf> {
-        let path = self.0.join(KEPT);
+        let path = self.0.join(STATE_DIR);
         match fs::remove_dir_all(&path) {
             Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
                 Err(ApplicationError::File { path, source })
@@ -156,26 +156,26 @@ impl Folder {
     /// Builds the server's configuration. Relative paths are resolved against the application's folder, not the current
     /// directory.
     pub fn config(&self, manifest: &Manifest) -> Result<ServeConfig> {
-        let wrong = |why: String| ApplicationError::Manifest { path: self.0.join(MANIFEST), why };
-        let mut server = manifest.variables.expand_settings(&[], &manifest.server).map_err(wrong)?;
-        server.entry("data").or_insert_with(|| toml::Value::String(format!("{KEPT}/data")));
+        let invalid = |why: String| ApplicationError::Manifest { path: self.0.join(MANIFEST), why };
+        let mut server = manifest.variables.expand_settings(&[], &manifest.server).map_err(invalid)?;
+        server.entry("data").or_insert_with(|| toml::Value::String(format!("{STATE_DIR}/data")));
         let mut config: ServeConfig =
-            server.try_into().map_err(|e: toml::de::Error| wrong(format!("[server]: {}", e.message())))?;
+            server.try_into().map_err(|e: toml::de::Error| invalid(format!("[server]: {}", e.message())))?;
         config.data = self.0.join(&config.data);
         config.password_file = config.password_file.map(|file| self.0.join(file));
         let ports = config.http_addr.all().iter().chain([&config.sql_addr]).map(|address| address.port());
         if ports.into_iter().any(|port| port == 0) {
-            return Err(wrong(
+            return Err(invalid(
                 "[server]: port 0 is not allowed, because an application's ports must be known before it starts"
                     .to_owned(),
             ));
         }
-        config.validate().map_err(|e| wrong(format!("[server]: {e}")))?;
+        config.validate().map_err(|e| invalid(format!("[server]: {e}")))?;
         Ok(config)
     }
 
     /// Records this application as the default for commands that name none.
-    pub fn remember(&self) -> Result<()> {
+    pub fn set_as_default(&self) -> Result<()> {
         let Some(path) = last_started() else { return Ok(()) };
         let written = path.parent().map_or(Ok(()), fs::create_dir_all);
         written
@@ -191,9 +191,9 @@ pub fn url(config: &ServeConfig) -> String {
 
 /// Returns the connection string for these commands. It may contain the server's password, so it must never be
 /// displayed.
-pub fn connection(config: &ServeConfig) -> String {
+pub fn connection_string(config: &ServeConfig) -> String {
     let file = config.password_file.as_ref().filter(|_| env::var_os("PGPASSWORD").is_none());
-    let password = file.and_then(|file| password::in_file(&fs::read(file).ok()?).ok());
+    let password = file.and_then(|file| password::parse_password_file(&fs::read(file).ok()?).ok());
     let password = password.map(|password| password.replace('\\', "\\\\").replace('\'', "\\'"));
     let address = config.sql_addr;
     match password {
@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_application_says_where_its_server_is() {
+    fn reads_server_config_from_manifest() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let write = |text: &str| fs::write(dir.path().join(MANIFEST), text).expect("the file is written");
         let config = || {
@@ -228,14 +228,14 @@ mod tests {
         let read = config().expect("a valid configuration");
         assert_eq!(read.http_addr.all().len(), 2);
         assert!(read.data.ends_with(".atoll/data") && read.data.is_absolute());
-        for wrong in [
+        for invalid in [
             "",
             "files = []\nfile = 1",
             "files = []\n[server]\nhttp_adr = \"127.0.0.1:8081\"",
             "files = []\n[server]\nsql_addr = \"127.0.0.1:0\"",
         ] {
-            write(wrong);
-            assert!(matches!(config(), Err(ApplicationError::Manifest { .. })), "{wrong}");
+            write(invalid);
+            assert!(matches!(config(), Err(ApplicationError::Manifest { .. })), "{invalid}");
         }
     }
 }

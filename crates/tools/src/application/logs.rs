@@ -7,11 +7,11 @@ use super::folder::Folder;
 use super::{ApplicationError, Result, process};
 
 /// The interval between checks for new lines.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Prints the log, or only the lines that contain `word`. With `follow`, keeps printing new lines.
 pub(super) async fn show(folder: &Folder, word: Option<&str>, follow: bool) -> Result<()> {
-    let path = folder.kept(process::LOG);
+    let path = folder.state_path(process::LOG);
     let failed = |source| ApplicationError::File { path: path.clone(), source };
     let mut log = BufReader::new(std::fs::File::open(&path).map_err(failed)?);
     let mut line = vec![];
@@ -29,7 +29,7 @@ pub(super) async fn show(folder: &Folder, word: Option<&str>, follow: bool) -> R
         } else if !follow {
             return Ok(());
         } else {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

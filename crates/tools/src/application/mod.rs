@@ -124,7 +124,7 @@ pub struct LogsArgs {
 
 /// Starts an application, or applies file changes to a running one.
 pub async fn up(args: UpArgs) -> ExitCode {
-    ended(match read(args.dir, &args.sites) {
+    exit_code(match load_application(args.dir, &args.sites) {
         Ok(application) => start(application).await,
         Err(error) => Err(error),
     })
@@ -141,12 +141,12 @@ struct Application {
     config: ServeConfig,
 }
 
-fn read(dir: Option<PathBuf>, sites: &[SiteArg]) -> Result<Application> {
+fn load_application(dir: Option<PathBuf>, sites: &[SiteArg]) -> Result<Application> {
     let folder = Folder::find(dir)?;
     let manifest = folder.manifest()?;
     let files = files::read(&folder, &manifest)?;
-    let known = files::sites(&files);
-    let (placement, moved) = (manifest.placement(&known, sites)?, Placement::of(sites, &known)?);
+    let site_names = files::sites(&files);
+    let (placement, moved) = (manifest.placement(&site_names, sites)?, Placement::of(sites, &site_names)?);
     let config = folder.config(&manifest)?;
     Ok(Application { folder, files, placement, moved, config })
 }
@@ -154,16 +154,16 @@ fn read(dir: Option<PathBuf>, sites: &[SiteArg]) -> Result<Application> {
 async fn start(application: Application) -> Result<()> {
     let Application { folder, files, placement, moved, config } = application;
     let began = std::time::Instant::now();
-    let (mut client, config) = process::ensure(&folder, config).await?;
+    let (mut client, config) = process::ensure_running(&folder, config).await?;
     let changes = files::apply(&mut client, &files, &placement, &moved).await?;
     client.close().await;
-    folder.remember()?;
-    term::say(format_args!("{} is up after {:.1} s, {changes}", folder.name(), began.elapsed().as_secs_f64()));
+    folder.set_as_default()?;
+    term::eprint_line(format_args!("{} is up after {:.1} s, {changes}", folder.name(), began.elapsed().as_secs_f64()));
     for address in config.http_addr.all() {
-        term::say(format_args!("  http://{address}"));
+        term::eprint_line(format_args!("  http://{address}"));
     }
-    term::say(format_args!("  http://{}/console", config.http_addr.first()));
-    term::say(format_args!("  {}", folder::url(&config)));
+    term::eprint_line(format_args!("  http://{}/console", config.http_addr.first()));
+    term::eprint_line(format_args!("  {}", folder::url(&config)));
     Ok(())
 }
 
@@ -171,34 +171,34 @@ async fn start(application: Application) -> Result<()> {
 pub async fn restart(args: DirArgs) -> ExitCode {
     let restarted = async {
         // Read the files first, so that an application that could not start again is not stopped.
-        let application = read(args.dir, &[])?;
+        let application = load_application(args.dir, &[])?;
         process::stop(&application.folder).await?;
         start(application).await
     };
-    ended(restarted.await)
+    exit_code(restarted.await)
 }
 
 /// Stops an application and keeps its data.
 pub async fn down(args: DirArgs) -> ExitCode {
-    ended(halt(args.dir).await.map(|_| ()))
+    exit_code(stop_application(args.dir).await.map(|_| ()))
 }
 
-async fn halt(dir: Option<PathBuf>) -> Result<Folder> {
+async fn stop_application(dir: Option<PathBuf>) -> Result<Folder> {
     let folder = Folder::find(dir)?;
-    let what = if process::stop(&folder).await? { "is stopped" } else { "was not running" };
-    term::say(format_args!("{} {what}", folder.name()));
+    let state = if process::stop(&folder).await? { "is stopped" } else { "was not running" };
+    term::eprint_line(format_args!("{} {state}", folder.name()));
     Ok(folder)
 }
 
 /// Stops an application and removes its data.
 pub async fn clean(args: DirArgs) -> ExitCode {
     let cleaned = async {
-        let folder = halt(args.dir).await?;
+        let folder = stop_application(args.dir).await?;
         let removed = folder.remove()?;
-        term::say(format_args!("removed {}; data in external databases was not removed", removed.display()));
+        term::eprint_line(format_args!("removed {}; data in external databases was not removed", removed.display()));
         Ok(())
     };
-    ended(cleaned.await)
+    exit_code(cleaned.await)
 }
 
 /// Runs an application's checks.
@@ -211,7 +211,7 @@ pub async fn test(args: TestArgs) -> ExitCode {
     match passed.await {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
-        Err(error) => ended(Err(error)),
+        Err(error) => exit_code(Err(error)),
     }
 }
 
@@ -221,21 +221,21 @@ pub async fn logs(args: LogsArgs) -> ExitCode {
         let folder = Folder::find(args.dir)?;
         logs::show(&folder, args.part.as_deref(), args.follow).await
     };
-    ended(shown.await)
+    exit_code(shown.await)
 }
 
 /// Returns the connection string of the default application, if it is running.
 pub fn url() -> Option<String> {
     let folder = Folder::find(None).ok()?;
     let config = process::config(&folder).ok()?;
-    process::is_running(&folder).ok()?.then(|| folder::connection(&config))
+    process::is_running(&folder).ok()?.then(|| folder::connection_string(&config))
 }
 
-fn ended(outcome: Result<()>) -> ExitCode {
+fn exit_code(outcome: Result<()>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            term::fail(error);
+            term::eprint_error(error);
             ExitCode::FAILURE
         }
     }

@@ -16,15 +16,15 @@ use atoll_cli::term;
 use atoll_server::config::ServeConfig;
 
 /// The timeout for a server to accept connections or to stop.
-const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(30);
+const START_STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
 /// How long a killed process may keep its addresses bound.
-const DYING: Duration = Duration::from_secs(2);
+const ADDRESS_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The server's configuration file. Its path on the command line identifies the server process.
-const CONFIG: &str = "server.toml";
-const PROCESS: &str = "process";
+const CONFIG_FILE: &str = "server.toml";
+const PID_FILE: &str = "process";
 pub(super) const LOG: &str = "log";
 
 /// Number of log lines shown when the server fails to start.
@@ -32,23 +32,23 @@ const LAST_LINES: usize = 10;
 
 /// Connects to the application's server, starting it if necessary. Also returns the configuration that the server is
 /// running with.
-pub(super) async fn ensure(folder: &Folder, config: ServeConfig) -> Result<(Client, ServeConfig)> {
+pub(super) async fn ensure_running(folder: &Folder, config: ServeConfig) -> Result<(Client, ServeConfig)> {
     let file = |path, source| ApplicationError::File { path, source };
     let written = toml::to_string(&config).map_err(|e| ApplicationError::Process(e.to_string()))?;
     if is_running(folder)? {
         let running = self::config(folder)?;
         if running != config {
-            term::say("[server] has changed; run `atoll restart` to apply it");
+            term::eprint_line("[server] has changed; run `atoll restart` to apply it");
         }
-        return Ok((answering(folder, &running, None).await?, running));
+        return Ok((wait_for_connection(folder, &running, None).await?, running));
     }
     // Otherwise another process listening on these addresses would be mistaken for this server.
     for address in config.http_addr.all().iter().chain([&config.sql_addr]) {
-        until_free(*address).await?;
+        wait_until_address_free(*address).await?;
     }
     folder.prepare()?;
-    folder.write_private(CONFIG, &written)?;
-    let log = folder.kept(LOG);
+    folder.write_private(CONFIG_FILE, &written)?;
+    let log = folder.state_path(LOG);
     let output = OpenOptions::new().create(true).append(true).open(&log).map_err(|e| file(log.clone(), e))?;
     let errors = output.try_clone().map_err(|e| file(log, e))?;
     let program = std::env::current_exe().map_err(|e| file("atoll".into(), e))?;
@@ -59,7 +59,7 @@ pub(super) async fn ensure(folder: &Folder, config: ServeConfig) -> Result<(Clie
     }
     let child = command
         .args(["serve", "--config"])
-        .arg(folder.kept(CONFIG))
+        .arg(folder.state_path(CONFIG_FILE))
         .env_remove(atoll_server::systemd::NOTIFY_SOCKET)
         .current_dir(folder.path())
         .stdin(Stdio::null())
@@ -69,18 +69,18 @@ pub(super) async fn ensure(folder: &Folder, config: ServeConfig) -> Result<(Clie
         .process_group(0)
         .spawn()
         .map_err(|e| file("atoll serve".into(), e))?;
-    folder.write(PROCESS, &child.id().to_string())?;
-    Ok((answering(folder, &config, Some(child)).await?, config))
+    folder.write(PID_FILE, &child.id().to_string())?;
+    Ok((wait_for_connection(folder, &config, Some(child)).await?, config))
 }
 
 /// Waits briefly for an address to become free. A killed process can hold its address for a moment after it has
 /// disappeared.
-async fn until_free(address: SocketAddr) -> Result<()> {
-    let deadline = Instant::now() + DYING;
+async fn wait_until_address_free(address: SocketAddr) -> Result<()> {
+    let deadline = Instant::now() + ADDRESS_RELEASE_TIMEOUT;
     loop {
         match TcpListener::bind(address) {
             Ok(_) => return Ok(()),
-            Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
             Err(error) => {
                 let why =
                     format!("could not bind {address}: {error}; set a different address under [server] in atoll.toml");
@@ -92,7 +92,7 @@ async fn until_free(address: SocketAddr) -> Result<()> {
 
 /// Returns the configuration of the application's last start, or that of `atoll.toml` if it was never started.
 pub(super) fn config(folder: &Folder) -> Result<ServeConfig> {
-    let path = folder.kept(CONFIG);
+    let path = folder.state_path(CONFIG_FILE);
     match std::fs::read_to_string(&path) {
         Ok(text) => toml::from_str(&text).map_err(|e| ApplicationError::Manifest { path, why: e.to_string() }),
         Err(_) => folder.config(&folder.manifest()?),
@@ -100,13 +100,17 @@ pub(super) fn config(folder: &Folder) -> Result<ServeConfig> {
 }
 
 /// Waits until the server accepts a connection. `child` is the server process if it was just started.
-async fn answering(folder: &Folder, config: &ServeConfig, mut child: Option<std::process::Child>) -> Result<Client> {
-    let target = Target::parse(&folder::connection(config))?;
-    let deadline = Instant::now() + PATIENCE;
+async fn wait_for_connection(
+    folder: &Folder,
+    config: &ServeConfig,
+    mut child: Option<std::process::Child>,
+) -> Result<Client> {
+    let target = Target::parse(&folder::connection_string(config))?;
+    let deadline = Instant::now() + START_STOP_TIMEOUT;
     loop {
         let ended = child.as_mut().map(std::process::Child::try_wait);
         if let Some(Ok(Some(status))) = ended {
-            let log = std::fs::read_to_string(folder.kept(LOG)).unwrap_or_default();
+            let log = std::fs::read_to_string(folder.state_path(LOG)).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             let last = lines[lines.len().saturating_sub(LAST_LINES)..].join("\n");
             return Err(ApplicationError::Process(format!("server exited ({status}):\n{last}")));
@@ -118,13 +122,13 @@ async fn answering(folder: &Folder, config: &ServeConfig, mut child: Option<std:
             Err(error) if Instant::now() > deadline => return Err(error.into()),
             Err(_) => {}
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns the process ID of the application's server, if it is running.
-fn process(folder: &Folder) -> Result<Option<String>> {
-    let Ok(id) = std::fs::read_to_string(folder.kept(PROCESS)) else { return Ok(None) };
+fn running_pid(folder: &Folder) -> Result<Option<String>> {
+    let Ok(id) = std::fs::read_to_string(folder.state_path(PID_FILE)) else { return Ok(None) };
     let arguments = match std::fs::read(format!("/proc/{id}/cmdline")) {
         Ok(arguments) => arguments,
         Err(_) if std::path::Path::new("/proc/self/cmdline").exists() => return Ok(None),
@@ -136,28 +140,28 @@ fn process(folder: &Folder) -> Result<Option<String>> {
             }
         },
     };
-    let config = folder.kept(CONFIG);
+    let config = folder.state_path(CONFIG_FILE);
     Ok(String::from_utf8_lossy(&arguments).contains(&*config.to_string_lossy()).then_some(id))
 }
 
 /// Returns true if the application's server is running.
 pub(super) fn is_running(folder: &Folder) -> Result<bool> {
-    Ok(process(folder)?.is_some())
+    Ok(running_pid(folder)?.is_some())
 }
 
 /// Stops the server gracefully and waits for it to exit. Returns false if it was not running.
 pub(super) async fn stop(folder: &Folder) -> Result<bool> {
-    let Some(id) = process(folder)? else { return Ok(false) };
+    let Some(id) = running_pid(folder)? else { return Ok(false) };
     let sent = Command::new("kill").args(["-TERM", &id]).status();
     if !sent.as_ref().is_ok_and(std::process::ExitStatus::success) {
         return Err(ApplicationError::Process(format!("could not send SIGTERM to process {id}")));
     }
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + START_STOP_TIMEOUT;
     while is_running(folder)? {
         if Instant::now() > deadline {
             return Err(ApplicationError::Process(format!("process {id} did not stop within one minute")));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(true)
 }

@@ -16,22 +16,22 @@ use atoll_http::{Body, Connection, Request};
 use serde::Deserialize;
 use tokio::io::AsyncReadExt as _;
 
-use super::Refusal;
+use super::LoadCommandError;
 use super::layout::TableColumn;
 use atoll_cli::client::{Target, quote_ident, quote_literal};
 use atoll_cli::term;
 
 /// Number of bytes read from a file at a time.
-const PIECE: usize = 256 << 10;
+const READ_CHUNK_BYTES: usize = 256 << 10;
 
 /// Number of rows per INSERT.
-const ROWS: usize = 500;
+const INSERT_BATCH_ROWS: usize = 500;
 
 /// The timeout for reading the server's response.
-const PATIENCE: Duration = Duration::from_secs(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Maximum size of a response.
-const ANSWER: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Media types by file extension.
 const MEDIA_TYPES: [(&str, &str); 22] = [
@@ -60,35 +60,36 @@ const MEDIA_TYPES: [(&str, &str); 22] = [
 ];
 
 /// A client for the server's blob upload route.
-pub(super) struct Entrance {
+pub(super) struct BlobUploader {
     /// Host and port.
     address: String,
     /// The value of the `Authorization` header.
     credentials: String,
 }
 
-impl Entrance {
+impl BlobUploader {
     /// Creates a client for `url` that authenticates as the user of the connection string.
-    pub(super) fn new(url: &str, target: &Target) -> Result<Self, Refusal> {
+    pub(super) fn new(url: &str, target: &Target) -> Result<Self, LoadCommandError> {
         let rest = url.strip_prefix("http://").map(|rest| rest.trim_end_matches('/'));
         let Some(address) = rest.filter(|rest| !rest.is_empty() && !rest.contains('/')) else {
-            return Err(Refusal::Wrong(format!("invalid blob upload URL {url}, expected http://HOST:PORT")));
+            return Err(LoadCommandError::Message(format!("invalid blob upload URL {url}, expected http://HOST:PORT")));
         };
         let address = if address.contains(':') { address.to_owned() } else { format!("{address}:80") };
         let both = [target.user().as_bytes(), b":", target.password().unwrap_or_default()].concat();
         let credentials = format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(both));
-        Ok(Entrance { address, credentials })
+        Ok(BlobUploader { address, credentials })
     }
 
     /// Uploads a file and returns the blob's ID.
-    async fn bring(&self, file: &Path) -> Result<String, Refusal> {
-        let failed = |e: std::io::Error| Refusal::File(file.display().to_string(), e);
-        let refused = |why: &dyn std::fmt::Display| Refusal::Wrong(format!("{}: {why}", file.display()));
+    async fn upload(&self, file: &Path) -> Result<String, LoadCommandError> {
+        let failed = |e: std::io::Error| LoadCommandError::File(file.display().to_string(), e);
+        let upload_error =
+            |reason: &dyn std::fmt::Display| LoadCommandError::Message(format!("{}: {reason}", file.display()));
         let opened = tokio::fs::File::open(file).await.map_err(failed)?;
         let length = opened.metadata().await.map_err(failed)?.len();
         let pieces = stream::try_unfold(opened, |mut file| async move {
-            let mut piece = Vec::with_capacity(PIECE);
-            let read = (&mut file).take(PIECE as u64).read_to_end(&mut piece).await?;
+            let mut piece = Vec::with_capacity(READ_CHUNK_BYTES);
+            let read = (&mut file).take(READ_CHUNK_BYTES as u64).read_to_end(&mut piece).await?;
             Ok::<_, std::io::Error>((read > 0).then(|| (Bytes::from(piece), file)))
         });
         let request = Request::post("/blobs")
@@ -97,63 +98,66 @@ impl Entrance {
             .header(AUTHORIZATION, &self.credentials);
         let connection = Connection::open(&self.address).await;
         let mut connection = connection.map_err(|e| {
-            refused(&format!("could not connect to {}: {e} (set the server with --http-url)", self.address))
+            upload_error(&format!("could not connect to {}: {e} (set the server with --http-url)", self.address))
         })?;
-        let answer = connection.send(request, Body::stream(pieces)).await.map_err(|e| refused(&e))?;
-        let is_kept = answer.status().is_success();
-        let body = tokio::time::timeout(PATIENCE, atoll_http::read(answer, ANSWER)).await;
+        let response = connection.send(request, Body::stream(pieces)).await.map_err(|e| upload_error(&e))?;
+        let is_stored = response.status().is_success();
+        let body = tokio::time::timeout(RESPONSE_TIMEOUT, atoll_http::read(response, MAX_RESPONSE_BYTES)).await;
         let body = body
-            .map_err(|_| refused(&"timed out waiting for the server's response"))?
-            .map_err(|e| refused(&e))?
+            .map_err(|_| upload_error(&"timed out waiting for the server's response"))?
+            .map_err(|e| upload_error(&e))?
             .into_body();
-        let answer: Answer = serde_json::from_slice(&body).map_err(|e| refused(&e))?;
-        match answer.id.filter(|_| is_kept) {
+        let response: UploadResponse = serde_json::from_slice(&body).map_err(|e| upload_error(&e))?;
+        match response.id.filter(|_| is_stored) {
             Some(id) => Ok(id),
-            None => Err(refused(&answer.message.as_deref().unwrap_or("upload was rejected"))),
+            None => Err(upload_error(&response.message.as_deref().unwrap_or("upload was rejected"))),
         }
     }
 }
 
 /// The server's response: a blob ID or an error message.
 #[derive(Deserialize)]
-struct Answer {
+struct UploadResponse {
     id: Option<String>,
     message: Option<String>,
 }
 
 fn media_type(file: &Path) -> &'static str {
-    let ending = file.extension().unwrap_or_default().to_string_lossy().to_lowercase();
-    let known = MEDIA_TYPES.iter().find(|(known, _)| *known == ending);
+    let extension = file.extension().unwrap_or_default().to_string_lossy().to_lowercase();
+    let known = MEDIA_TYPES.iter().find(|(known, _)| *known == extension);
     known.map_or("application/octet-stream", |(_, media_type)| media_type)
 }
 
 /// Uploads all files in a directory, `jobs` at a time, and writes their names and blob IDs to the first two columns.
 pub(super) async fn load(
     directory: &Path,
-    entrance: &Entrance,
+    uploader: &BlobUploader,
     target: &Target,
     (table, columns): (&str, &[TableColumn]),
     jobs: usize,
-) -> Result<(), Refusal> {
+) -> Result<(), LoadCommandError> {
     let [name, blob, ..] = columns else {
-        return Err(Refusal::Wrong(format!("table {table} must have two columns, for the file name and the blob")));
+        return Err(LoadCommandError::Message(format!(
+            "table {table} must have two columns, for the file name and the blob"
+        )));
     };
     let (name, blob) = (quote_ident(&name.name), quote_ident(&blob.name));
-    let files = within(directory)?;
+    let files = list_files(directory)?;
     if files.is_empty() {
-        return Err(Refusal::Wrong(format!("{}: no files found", directory.display())));
+        return Err(LoadCommandError::Message(format!("{}: no files found", directory.display())));
     }
     let mut client = target.connect().await?;
     let insert = format!("INSERT INTO {table} ({name}, {blob})");
-    let again = format!("ON CONFLICT ({name}) DO UPDATE SET {blob} = excluded.{blob}");
+    let on_conflict = format!("ON CONFLICT ({name}) DO UPDATE SET {blob} = excluded.{blob}");
     // Check that the first column is unique before uploading anything.
-    client.query(&format!("{insert} SELECT NULL, NULL WHERE false {again}")).await?;
-    let brought = stream::iter(&files).map(|file| async move {
+    client.query(&format!("{insert} SELECT NULL, NULL WHERE false {on_conflict}")).await?;
+    let uploads = stream::iter(&files).map(|file| async move {
         let named = file.strip_prefix(directory).unwrap_or(file).to_str();
-        let named = named.ok_or_else(|| Refusal::Wrong(format!("{}: file name is not valid UTF-8", file.display())))?;
-        Ok::<_, Refusal>((named.to_owned(), entrance.bring(file).await?))
+        let named = named
+            .ok_or_else(|| LoadCommandError::Message(format!("{}: file name is not valid UTF-8", file.display())))?;
+        Ok::<_, LoadCommandError>((named.to_owned(), uploader.upload(file).await?))
     });
-    let mut chunks = std::pin::pin!(brought.buffered(jobs).try_chunks(ROWS));
+    let mut chunks = std::pin::pin!(uploads.buffered(jobs).try_chunks(INSERT_BATCH_ROWS));
     let mut count = 0;
     while let Some(chunk) = chunks.next().await {
         let (rows, failure) = match chunk {
@@ -163,12 +167,12 @@ pub(super) async fn load(
         if !rows.is_empty() {
             let values = rows.iter().map(|(name, id)| format!("({}, {})", quote_literal(name), quote_literal(id)));
             let values = values.collect::<Vec<_>>().join(", ");
-            client.query(&format!("{insert} VALUES {values} {again}")).await?;
+            client.query(&format!("{insert} VALUES {values} {on_conflict}")).await?;
             count += rows.len() as u64;
         }
         if let Some(failure) = failure {
             if count > 0 {
-                term::say(format_args!(
+                term::eprint_line(format_args!(
                     "{} files were uploaded; run the command again to continue",
                     term::thousands(count)
                 ));
@@ -177,16 +181,16 @@ pub(super) async fn load(
         }
     }
     client.close().await;
-    term::say(format_args!("{}: {} files", directory.display(), term::thousands(count)));
+    term::eprint_line(format_args!("{}: {} files", directory.display(), term::thousands(count)));
     Ok(())
 }
 
 /// Lists the files under a directory recursively, sorted and without hidden ones. Symbolic links to directories are not
 /// followed, because they may form a cycle.
-fn within(directory: &Path) -> Result<Vec<PathBuf>, Refusal> {
+fn list_files(directory: &Path) -> Result<Vec<PathBuf>, LoadCommandError> {
     let (mut found, mut open) = (vec![], vec![directory.to_owned()]);
     while let Some(directory) = open.pop() {
-        let unreadable = |e| Refusal::File(directory.display().to_string(), e);
+        let unreadable = |e| LoadCommandError::File(directory.display().to_string(), e);
         for entry in std::fs::read_dir(&directory).map_err(unreadable)? {
             let entry = entry.map_err(unreadable)?;
             let path = entry.path();
@@ -209,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_tell_what_files_are() {
+    fn infers_media_type_from_extension() {
         let of = |name: &str| media_type(Path::new(name));
         assert_eq!(
             (of("a/B.PNG"), of("film.mp4"), of("x"), of("x.what")),
@@ -218,15 +222,15 @@ mod tests {
     }
 
     #[test]
-    fn an_entrance_is_a_host() -> Result<(), Refusal> {
+    fn upload_url_must_be_a_plain_http_host() -> Result<(), LoadCommandError> {
         let target = Target::parse("postgres://ann:secret@127.0.0.1/atoll")?;
-        let entrance = Entrance::new("http://example.com/", &target)?;
+        let uploader = BlobUploader::new("http://example.com/", &target)?;
         assert_eq!(
-            (entrance.address.as_str(), entrance.credentials.as_str()),
+            (uploader.address.as_str(), uploader.credentials.as_str()),
             ("example.com:80", "Basic YW5uOnNlY3JldA==")
         );
-        for wrong in ["https://example.com", "example.com", "http://example.com/blobs", "http://"] {
-            assert!(Entrance::new(wrong, &target).is_err(), "{wrong}");
+        for invalid in ["https://example.com", "example.com", "http://example.com/blobs", "http://"] {
+            assert!(BlobUploader::new(invalid, &target).is_err(), "{invalid}");
         }
         Ok(())
     }

@@ -202,7 +202,7 @@ fn unquote(field: &[u8]) -> &[u8] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::layout::{Given, TableColumn};
+    use crate::load::layout::{LayoutOptions, TableColumn};
     use crate::load::numbers::{DecimalSeparator, NumberFormat};
 
     fn rows(header: &str, rules: ValueRules) -> CsvRows {
@@ -212,7 +212,7 @@ mod tests {
             nullable: true,
         };
         let table = [("id", "integer"), ("name", "text"), ("price", "numeric")].map(column);
-        let given = Given { table: "t", delimiter: None, columns: &[], null: "", ignore_extra: true };
+        let given = LayoutOptions { table: "t", delimiter: None, columns: &[], null: "", ignore_extra: true };
         CsvRows::new(Layout::new(Some(header.as_bytes()), &table, &given).expect("a valid header"), rules)
     }
 

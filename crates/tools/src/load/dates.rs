@@ -47,13 +47,13 @@ pub async fn server_reads_month_first(target: &Target) -> Result<bool, ClientErr
 
 /// A value that is a different date in another order.
 #[derive(Debug)]
-pub struct Doubt {
+pub struct AmbiguousDate {
     column: String,
     line: u64,
     value: String,
 }
 
-impl Doubt {
+impl AmbiguousDate {
     /// Returns the text of the warning. `unit` is the unit of positions: "line" or "object".
     pub fn warning(&self, unit: &str) -> String {
         let Self { column, line, value } = self;
@@ -98,15 +98,15 @@ impl DateCheck {
     }
 
     /// Returns one example for each column that is still ambiguous.
-    pub fn doubts(self) -> Vec<Doubt> {
-        let doubt = |column: DateColumn| {
+    pub fn ambiguities(self) -> Vec<AmbiguousDate> {
+        let ambiguity = |column: DateColumn| {
             let (line, value) = column.alternatives.into_iter().find_map(|(_, evidence)| match evidence {
                 Evidence::Possible(line, value) | Evidence::Required(line, value) => Some((line, value)),
                 Evidence::Absent | Evidence::Excluded => None,
             })?;
-            Some(Doubt { column: column.name, line, value })
+            Some(AmbiguousDate { column: column.name, line, value })
         };
-        self.columns.into_iter().filter_map(doubt).collect()
+        self.columns.into_iter().filter_map(ambiguity).collect()
     }
 }
 
@@ -166,26 +166,28 @@ mod tests {
     use super::*;
 
     /// Returns the lines reported as ambiguous for a file with a text column and a date column.
-    fn doubted(dates: &[&str]) -> Vec<u64> {
+    fn ambiguous_lines(dates: &[&str]) -> Vec<u64> {
         let column = |name: &str| TableColumn { name: name.into(), data_type: name.into(), nullable: true };
         let mut check = DateCheck::new(&[column("text"), column("date")], b';');
         for (line, date) in (1..).zip(dates) {
             check.observe(line, format!("\"a;03.04.2001;\";{date}").as_bytes());
         }
-        check.doubts().iter().map(|doubt| doubt.line).collect()
+        check.ambiguities().iter().map(|ambiguity| ambiguity.line).collect()
     }
 
     #[test]
     fn ambiguous_dates_are_reported() {
-        assert_eq!(doubted(&["01.01.2001", "02.01.2001", "03.01.2001"]), [2]);
-        assert_eq!(doubted(&["", "\"2/1/2001 10:30 PM\""]), [2]);
-        assert_eq!(doubted(&["02.01.2001", "13.01.2001"]), [2]);
-        assert_eq!(doubted(&["24-06-30"]), [1]);
+        assert_eq!(ambiguous_lines(&["01.01.2001", "02.01.2001", "03.01.2001"]), [2]);
+        assert_eq!(ambiguous_lines(&["", "\"2/1/2001 10:30 PM\""]), [2]);
+        assert_eq!(ambiguous_lines(&["02.01.2001", "13.01.2001"]), [2]);
+        assert_eq!(ambiguous_lines(&["24-06-30"]), [1]);
     }
 
     #[test]
     fn unambiguous_dates_are_not_reported() {
-        assert!(doubted(&["2001-01-02", "2001/01/02", "20010102", "2-Jan-01", "05/05/2001", "junk"]).is_empty());
-        assert!(doubted(&["02/01/2001", "02/13/2001", "03/01/2001"]).is_empty());
+        assert!(
+            ambiguous_lines(&["2001-01-02", "2001/01/02", "20010102", "2-Jan-01", "05/05/2001", "junk"]).is_empty()
+        );
+        assert!(ambiguous_lines(&["02/01/2001", "02/13/2001", "03/01/2001"]).is_empty());
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::Refusal;
+use super::LoadCommandError;
 use atoll_cli::client::{Target, quote_ident};
 
 /// A query for the pairs of referencing and referenced tables.
@@ -14,8 +14,8 @@ const REFERENCES: &str = "SELECT c.relname, p.relname FROM pg_constraint k JOIN 
 
 /// Lists a directory's files, each with its target table. `users.csv`, `users.2.csv` and `users.json.gz` all go into
 /// `users`.
-pub(super) async fn files(directory: &Path, target: &Target) -> Result<Vec<(String, PathBuf)>, Refusal> {
-    let unreadable = |e| Refusal::File(directory.display().to_string(), e);
+pub(super) async fn files(directory: &Path, target: &Target) -> Result<Vec<(String, PathBuf)>, LoadCommandError> {
+    let unreadable = |e| LoadCommandError::File(directory.display().to_string(), e);
     let mut files = vec![];
     for entry in std::fs::read_dir(directory).map_err(unreadable)? {
         let path = entry.map_err(unreadable)?.path();
@@ -26,7 +26,7 @@ pub(super) async fn files(directory: &Path, target: &Target) -> Result<Vec<(Stri
         }
     }
     if files.is_empty() {
-        return Err(Refusal::Wrong(format!("{}: no files found", directory.display())));
+        return Err(LoadCommandError::Message(format!("{}: no files found", directory.display())));
     }
     let mut client = target.connect().await?;
     let found = client.query(REFERENCES).await?;

@@ -13,36 +13,36 @@ use atoll_cli::term;
 /// The stop requests received so far.
 pub struct Interrupt {
     /// Cancelled by the first signal, which requests a graceful stop.
-    pub asked: CancellationToken,
+    pub graceful: CancellationToken,
     /// Cancelled by the second signal, which requests an immediate stop.
-    pub now: CancellationToken,
+    pub immediate: CancellationToken,
 }
 
 impl Interrupt {
     /// Listens for signals until the program exits.
     pub fn listen() -> Self {
-        let (asked, now) = (CancellationToken::new(), CancellationToken::new());
-        let interrupt = Self { asked: asked.clone(), now: now.clone() };
+        let (graceful, immediate) = (CancellationToken::new(), CancellationToken::new());
+        let interrupt = Self { graceful: graceful.clone(), immediate: immediate.clone() };
         // If the handlers cannot be installed, signals terminate the program as usual.
         if let Ok(mut signals) = StopSignals::listen() {
             tokio::spawn(async move {
                 let name = signals.next().await;
-                asked.cancel();
-                term::say(format_args!(
+                graceful.cancel();
+                term::eprint_line(format_args!(
                     "{name}: stopping after the rows in flight are loaded; send the signal once more to stop immediately"
                 ));
                 signals.next().await;
-                now.cancel();
+                immediate.cancel();
             });
         }
         interrupt
     }
 
     /// Spawns a task that stops a load on the first signal. Abort the task when the load ends.
-    pub fn stops(&self, counters: Arc<Counters>) -> JoinHandle<()> {
-        let asked = self.asked.clone();
+    pub fn spawn_stop_watcher(&self, counters: Arc<Counters>) -> JoinHandle<()> {
+        let graceful = self.graceful.clone();
         tokio::spawn(async move {
-            asked.cancelled().await;
+            graceful.cancelled().await;
             counters.stop.store(true, Ordering::Release);
         })
     }

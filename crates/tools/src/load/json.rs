@@ -42,10 +42,10 @@ impl<R: BufRead> Objects<R> {
 
     /// Appends the next element and a newline to `out`. Returns its number, or `None` at the end.
     pub fn next(&mut self, out: &mut Vec<u8>) -> io::Result<Option<u64>> {
-        let wrong = |reason: String| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+        let invalid = |reason: String| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         loop {
             match self.input.fill_buf()?.first() {
-                None if self.open => return wrong("unterminated JSON array; the file is truncated".into()),
+                None if self.open => return invalid("unterminated JSON array; the file is truncated".into()),
                 None => return Ok(None),
                 Some(b'[') if !self.open => self.open = true,
                 Some(b']') if self.open => self.open = false,
@@ -60,13 +60,13 @@ impl<R: BufRead> Objects<R> {
         while !scan.ended {
             let buffer = self.input.fill_buf()?;
             if buffer.is_empty() {
-                return wrong(format!("object {number} is unterminated; the file is truncated"));
+                return invalid(format!("object {number} is unterminated; the file is truncated"));
             }
             let length = scan.advance(buffer);
             out.extend_from_slice(&buffer[..length]);
             self.input.consume(length);
             if out.len() - start > MAX_RECORD {
-                return wrong(format!("object {number} is longer than {} MiB", MAX_RECORD >> 20));
+                return invalid(format!("object {number} is longer than {} MiB", MAX_RECORD >> 20));
             }
         }
         out.push(b'\n');
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_are_cut_out_of_an_array() {
+    fn splits_array_into_elements() {
         let one = r#"{"a": "]},{\"[\\", "b": [1, {"c": 2}]}"#;
         for buffer in [1, 2, 7, 1000] {
             for text in [format!("[{one},{one}]"), format!("\n[\n {one}\n,\n {one},\n]\n"), format!("{one}\n{one}")] {
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_on_lines_are_told_from_others() {
+    fn detects_one_object_per_line() {
         for (head, spans) in [
             ("[{\"a\":1},", true),
             ("\n [\n", true),

@@ -32,7 +32,7 @@ const HEADER_SEARCH_LINES: usize = 50;
 
 /// The layout options from the command line.
 #[derive(Clone, Copy, Debug)]
-pub struct Given<'a> {
+pub struct LayoutOptions<'a> {
     /// The table's name, for messages.
     pub table: &'a str,
     /// The delimiter.
@@ -66,14 +66,14 @@ pub struct Layout {
 
 impl Layout {
     /// Determines the layout from the options and, if there is one, the header.
-    pub fn new(header: Option<&[u8]>, table: &[TableColumn], given: &Given<'_>) -> Result<Self, String> {
+    pub fn new(header: Option<&[u8]>, table: &[TableColumn], options: &LayoutOptions<'_>) -> Result<Self, String> {
         let named = |names: Vec<String>| Header { delimiter: b',', names, unnamed: usize::MAX };
         let Header { delimiter, names, unnamed } = match header {
-            Some(header) if given.columns.is_empty() => read_header(header, table, given.delimiter)?,
-            _ if given.columns.is_empty() => named(table.iter().map(|c| c.name.clone()).collect()),
-            _ => named(given.columns.to_vec()),
+            Some(header) if options.columns.is_empty() => read_header(header, table, options.delimiter)?,
+            _ if options.columns.is_empty() => named(table.iter().map(|c| c.name.clone()).collect()),
+            _ => named(options.columns.to_vec()),
         };
-        let delimiter = given.delimiter.unwrap_or(delimiter);
+        let delimiter = options.delimiter.unwrap_or(delimiter);
         let (mut columns, mut loaded, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
         for name in &names {
             // `_id` is an extra column if the file also has `id`.
@@ -85,7 +85,7 @@ impl Layout {
                 None => skipped.push(name.clone()),
             }
         }
-        if let Some(name) = skipped.first().filter(|_| !given.ignore_extra || columns.is_empty()) {
+        if let Some(name) = skipped.first().filter(|_| !options.ignore_extra || columns.is_empty()) {
             let known: Vec<&str> = table.iter().map(|c| c.name.as_str()).collect();
             let advice = if columns.is_empty() {
                 "Use --no-header if the first line is data"
@@ -95,18 +95,18 @@ impl Layout {
             return Err(format!(
                 "table {} has no column \"{name}\"; it has {}. {advice}, name the file's columns with --columns, \
                  or specify the delimiter with --delimiter",
-                given.table,
+                options.table,
                 known.join(", ")
             ));
         }
-        let needs_values = given.null.is_empty() && loaded.len() > 1 && columns.iter().any(|c| !c.nullable);
-        let max_unnamed = if given.ignore_extra { unnamed } else { 0 };
+        let needs_values = options.null.is_empty() && loaded.len() > 1 && columns.iter().any(|c| !c.nullable);
+        let max_unnamed = if options.ignore_extra { unnamed } else { 0 };
         Ok(Self { delimiter, columns, loaded, skipped, max_unnamed, trailing: 0, needs_values })
     }
 
     /// Detects from the first row whether rows end with unnamed fields to skip, or with trailing delimiters as in TPC-H
     /// files.
-    pub fn learn(&mut self, row: &[u8]) {
+    pub fn inspect_first_row(&mut self, row: &[u8]) {
         let more = count_fields(row, self.delimiter).saturating_sub(self.loaded.len());
         if more <= self.max_unnamed {
             self.loaded.resize(self.loaded.len() + more, false);
@@ -116,7 +116,7 @@ impl Layout {
     }
 
     /// Suggests another delimiter if the current one does not split the first row.
-    pub fn doubt(&self, row: &[u8]) -> Option<char> {
+    pub fn suggest_delimiter(&self, row: &[u8]) -> Option<char> {
         if self.loaded.len() < 2 || count_fields(row, self.delimiter) > 1 {
             return None;
         }
@@ -152,11 +152,11 @@ pub fn separator_line(record: &[u8]) -> Option<u8> {
 /// Returns the number of the line in `head`, from `first_line` on, that names the most columns of the table.
 pub fn find_header(head: &[u8], first_line: u64, table: &[TableColumn], delimiter: Option<u8>) -> Option<u64> {
     let lines = (1u64..).zip(head.split(|byte| *byte == b'\n')).skip_while(|&(line, _)| line < first_line);
-    let (mut best, mut most) = (None, 0);
+    let (mut best, mut most_known) = (None, 0);
     for (line, text) in lines.take(HEADER_SEARCH_LINES) {
         let known = read_header(text, table, delimiter).map_or(0, |header| header.known_names(table));
-        if known > most {
-            (best, most) = (Some(line), known);
+        if known > most_known {
+            (best, most_known) = (Some(line), known);
         }
     }
     best
@@ -177,9 +177,9 @@ impl Header {
 }
 
 /// Splits a header using the delimiter that yields the table's column names.
-fn read_header(header: &[u8], table: &[TableColumn], given: Option<u8>) -> Result<Header, String> {
-    let candidates = given.map_or(DELIMITERS.to_vec(), |delimiter| vec![delimiter]);
-    let mut readings = Vec::new();
+fn read_header(header: &[u8], table: &[TableColumn], options: Option<u8>) -> Result<Header, String> {
+    let candidates = options.map_or(DELIMITERS.to_vec(), |delimiter| vec![delimiter]);
+    let mut parsed_headers = Vec::new();
     for delimiter in candidates {
         let record = fields(header, delimiter).ok_or("could not parse the header")?;
         let names =
@@ -190,16 +190,16 @@ fn read_header(header: &[u8], table: &[TableColumn], given: Option<u8>) -> Resul
         }
         let reading = Header { delimiter, unnamed: record.len() - names.len(), names };
         let known = reading.known_names(table);
-        readings.push((known == reading.names.len(), known, reading));
+        parsed_headers.push((known == reading.names.len(), known, reading));
     }
-    let fitting = readings.iter().filter(|(fits, ..)| *fits).count();
+    let fitting = parsed_headers.iter().filter(|(fits, ..)| *fits).count();
     // The comma wins if it fits, even if column names contain other delimiters.
-    if fitting > 1 && readings.first().is_some_and(|(fits, ..)| !fits) {
+    if fitting > 1 && parsed_headers.first().is_some_and(|(fits, ..)| !fits) {
         return Err("the header matches the table with more than one delimiter; specify one with --delimiter".into());
     }
     // Take the first delimiter that fits, or else the closest match for the error message. The order is reversed
     // because `max_by_key` returns the last of equal elements.
-    let best = readings.into_iter().rev().max_by_key(|(fits, known, _)| (*fits, if *fits { 0 } else { *known }));
+    let best = parsed_headers.into_iter().rev().max_by_key(|(fits, known, _)| (*fits, if *fits { 0 } else { *known }));
     best.map(|(_, _, reading)| reading).ok_or_else(|| "could not parse the header".into())
 }
 
@@ -241,12 +241,12 @@ mod tests {
         [("id", false), ("name", true), ("a;b", true), ("a", true), ("b", true)].map(column).to_vec()
     }
 
-    fn given(delimiter: Option<u8>) -> Given<'static> {
-        Given { table: "t", delimiter, columns: &[], null: "", ignore_extra: false }
+    fn given(delimiter: Option<u8>) -> LayoutOptions<'static> {
+        LayoutOptions { table: "t", delimiter, columns: &[], null: "", ignore_extra: false }
     }
 
     #[test]
-    fn a_header_tells_the_delimiter() {
+    fn detects_delimiter_from_header() {
         let read = |header: &str, delimiter| {
             let layout = Layout::new(Some(header.as_bytes()), &table(), &given(delimiter))?;
             Ok::<_, String>((
@@ -274,8 +274,8 @@ mod tests {
             ("id;name\n", Some(b','), "no column \"id;name\""),
             (",,\n", None, "no column \"\""),
         ] {
-            let refused = read(header, delimiter).expect_err(header);
-            assert!(refused.contains(reason) && refused.contains("--delimiter"), "{header:?}: {refused}");
+            let error = read(header, delimiter).expect_err(header);
+            assert!(error.contains(reason) && error.contains("--delimiter"), "{header:?}: {error}");
         }
     }
 
@@ -292,10 +292,10 @@ mod tests {
 
     #[test]
     fn extra_fields_are_skipped_on_request() {
-        let ignoring = Given { ignore_extra: true, ..given(None) };
+        let ignoring = LayoutOptions { ignore_extra: true, ..given(None) };
         let loaded = |header: Option<&str>, first: &str| {
             let mut layout = Layout::new(header.map(str::as_bytes), &table(), &ignoring)?;
-            layout.learn(first.as_bytes());
+            layout.inspect_first_row(first.as_bytes());
             Ok::<_, String>(layout.loaded)
         };
         assert_eq!(loaded(Some("x;id;name\n"), "0;1;a\n"), Ok(vec![false, true, true]));
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn delimiters_behind_the_last_field_are_taken_off() {
+    fn strips_trailing_delimiters() {
         for (first, record, row) in [
             ("1|a|\n", "2|b|\n", Some("2|b")),
             ("1|a|\n", "2||\n", Some("2|")),
@@ -329,7 +329,7 @@ mod tests {
             ("1|a\n", "||\n", None),
         ] {
             let mut layout = Layout::new(Some(b"id|name\n"), &table(), &given(None)).expect("a header");
-            layout.learn(first.as_bytes());
+            layout.inspect_first_row(first.as_bytes());
             assert_eq!(layout.row(record.as_bytes()), row.map(str::as_bytes), "{first:?}, {record:?}");
         }
     }
@@ -347,11 +347,11 @@ mod tests {
     }
 
     #[test]
-    fn a_row_in_one_piece_speaks_for_another_delimiter() {
+    fn suggests_another_delimiter_for_an_unsplit_row() {
         let names = ["id".to_owned(), "name".to_owned()];
-        let layout = Layout::new(None, &table(), &Given { columns: &names, ..given(None) }).expect("columns");
-        for (row, doubt) in [("1;a\n", Some(';')), ("1;a,b\n", None), ("1\n", None)] {
-            assert_eq!(layout.doubt(row.as_bytes()), doubt, "{row:?}");
+        let layout = Layout::new(None, &table(), &LayoutOptions { columns: &names, ..given(None) }).expect("columns");
+        for (row, suggestion) in [("1;a\n", Some(';')), ("1;a,b\n", None), ("1\n", None)] {
+            assert_eq!(layout.suggest_delimiter(row.as_bytes()), suggestion, "{row:?}");
         }
         assert_eq!(separator_line(b"sep=;\n"), Some(b';'));
         assert_eq!(separator_line(b"\"SEP=\t\"\n"), Some(b'\t'));

@@ -3,7 +3,6 @@
 //! Invariant: each row of a file is loaded, written to the reject file, or within the line ranges reported when the
 //! load stops. A load can therefore be resumed without losing or duplicating a row.
 
-mod account;
 mod blobs;
 mod csv_rows;
 mod dates;
@@ -18,6 +17,7 @@ pub mod progress;
 mod reader;
 mod records;
 mod rejects;
+mod report;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -34,7 +34,6 @@ use clap::{Args, ValueEnum};
 use encoding_rs::Encoding;
 use tokio::sync::{mpsc, oneshot};
 
-use account::Account;
 use atoll_cli::client::{ClientError, Target, quote_literal};
 use atoll_cli::term;
 use dates::DateOrderArg;
@@ -43,8 +42,9 @@ use layout::TableColumn;
 use numbers::{DecimalSeparator, ThousandsSeparator};
 use pipeline::{Counters, Loader, Reject, RejectSink};
 use progress::{Measure, Progress};
-use reader::{Ended, Reader};
+use reader::{ReadResult, Reader};
 use rejects::RejectFile;
+use report::LoadReport;
 
 /// Arguments of `atoll load`.
 #[derive(Args, Clone, Debug)]
@@ -153,13 +153,13 @@ fn delimiter(text: &str) -> Result<char, String> {
 
 /// An error that aborts the command, as opposed to rejecting a row.
 #[derive(Debug, thiserror::Error)]
-enum Refusal {
+enum LoadCommandError {
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error("{0}: {1}")]
     File(String, io::Error),
     #[error("{0}")]
-    Wrong(String),
+    Message(String),
 }
 
 /// Runs the load.
@@ -167,24 +167,26 @@ pub async fn run(args: LoadArgs) -> ExitCode {
     match load(&args).await {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
-        Err(refusal) => {
-            term::fail(&refusal);
-            let no_connection =
-                matches!(refusal, Refusal::Client(ClientError::Connect { .. } | ClientError::Url { .. }));
+        Err(command_error) => {
+            term::eprint_error(&command_error);
+            let no_connection = matches!(
+                command_error,
+                LoadCommandError::Client(ClientError::Connect { .. } | ClientError::Url { .. })
+            );
             ExitCode::from(if no_connection { 2 } else { 1 })
         }
     }
 }
 
-async fn load(args: &LoadArgs) -> Result<bool, Refusal> {
+async fn load(args: &LoadArgs) -> Result<bool, LoadCommandError> {
     let mut target = Target::parse(&args.url)?;
     if let Some(order) = args.date_order {
         target = target.with_date_style(order.date_style());
     }
     if let (Some(directory), Some(table)) = (&args.blobs, &args.table) {
         let columns = table_columns(&target, table).await?;
-        let entrance = blobs::Entrance::new(&args.http_url, &target)?;
-        blobs::load(directory, &entrance, &target, (table, &columns), args.jobs.into()).await?;
+        let uploader = blobs::BlobUploader::new(&args.http_url, &target)?;
+        blobs::load(directory, &uploader, &target, (table, &columns), args.jobs.into()).await?;
         return Ok(true);
     }
     let files = match (&args.dir, &args.table) {
@@ -202,10 +204,10 @@ async fn load(args: &LoadArgs) -> Result<bool, Refusal> {
         }
     }
     if (args.from_line > 1 || args.to_line.is_some()) && files.len() > 1 {
-        return Err(Refusal::Wrong("--from-line and --to-line require a single input file".into()));
+        return Err(LoadCommandError::Message("--from-line and --to-line require a single input file".into()));
     }
     if args.rejects.is_some() && files.len() > 1 {
-        return Err(Refusal::Wrong(
+        return Err(LoadCommandError::Message(
             "--rejects requires a single input file; omit it to get one reject file per input".into(),
         ));
     }
@@ -215,10 +217,10 @@ async fn load(args: &LoadArgs) -> Result<bool, Refusal> {
     for (i, (table, file)) in files.iter().enumerate() {
         let args = LoadArgs { table: Some(table.clone()), ..args.clone() };
         let done = load_file(&args, &target, &columns[table], file, check_dates, &interrupt).await;
-        let left = &files[i + 1..];
-        if !left.is_empty() && (interrupt.asked.is_cancelled() || !matches!(done, Ok(true))) {
-            let names: Vec<String> = left.iter().map(|(_, file)| file.display().to_string()).collect();
-            term::say(format_args!("not started: {}", names.join(", ")));
+        let remaining = &files[i + 1..];
+        if !remaining.is_empty() && (interrupt.graceful.is_cancelled() || !matches!(done, Ok(true))) {
+            let names: Vec<String> = remaining.iter().map(|(_, file)| file.display().to_string()).collect();
+            term::eprint_line(format_args!("not started: {}", names.join(", ")));
             return done.map(|_| false);
         }
         if !done? {
@@ -229,26 +231,26 @@ async fn load(args: &LoadArgs) -> Result<bool, Refusal> {
 }
 
 /// Expands file names and glob patterns, in order.
-fn expand(patterns: &[String]) -> Result<Vec<PathBuf>, Refusal> {
+fn expand(patterns: &[String]) -> Result<Vec<PathBuf>, LoadCommandError> {
     let mut files = Vec::new();
     for pattern in patterns {
         if pattern == "-" || Path::new(pattern).exists() {
             files.push(PathBuf::from(pattern));
             continue;
         }
-        let found = glob::glob(pattern).map_err(|e| Refusal::Wrong(format!("{pattern}: {e}")))?;
+        let found = glob::glob(pattern).map_err(|e| LoadCommandError::Message(format!("{pattern}: {e}")))?;
         let before = files.len();
         for file in found {
-            files.push(file.map_err(|e| Refusal::Wrong(e.to_string()))?);
+            files.push(file.map_err(|e| LoadCommandError::Message(e.to_string()))?);
         }
         if files.len() == before {
-            return Err(Refusal::Wrong(format!("{pattern}: no such file")));
+            return Err(LoadCommandError::Message(format!("{pattern}: no such file")));
         }
     }
     Ok(files)
 }
 
-async fn table_columns(target: &Target, table: &str) -> Result<Vec<TableColumn>, Refusal> {
+async fn table_columns(target: &Target, table: &str) -> Result<Vec<TableColumn>, LoadCommandError> {
     let part = |name: &str| match name.strip_prefix('"').and_then(|n| n.strip_suffix('"')) {
         Some(quoted) => quoted.replace("\"\"", "\""),
         None => name.to_lowercase(),
@@ -267,7 +269,10 @@ async fn table_columns(target: &Target, table: &str) -> Result<Vec<TableColumn>,
         .await?;
     client.close().await;
     if result.rows.is_empty() {
-        return Err(Refusal::Wrong(format!("table {table} does not exist in database {}", target.database())));
+        return Err(LoadCommandError::Message(format!(
+            "table {table} does not exist in database {}",
+            target.database()
+        )));
     }
     let text = |row: &atoll_cli::client::Row, i| row.get(i).unwrap_or_default().into_owned();
     let column = |r| TableColumn { name: text(r, 0), data_type: text(r, 1), nullable: text(r, 2) != "NO" };
@@ -275,11 +280,13 @@ async fn table_columns(target: &Target, table: &str) -> Result<Vec<TableColumn>,
 }
 
 /// Runs work that may block on input in a detached thread, so that it cannot keep the program from exiting.
-fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> impl Future<Output = Result<T, Refusal>> {
-    let (tell, told) = oneshot::channel();
+fn spawn_detached<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = Result<T, LoadCommandError>> {
+    let (sender, receiver) = oneshot::channel();
     // The receiver is gone after a second Ctrl-C.
-    std::thread::spawn(move || drop(tell.send(work())));
-    async move { told.await.map_err(|_| Refusal::Wrong("reader thread failed".into())) }
+    std::thread::spawn(move || drop(sender.send(work())));
+    async move { receiver.await.map_err(|_| LoadCommandError::Message("reader thread failed".into())) }
 }
 
 /// Loads one file and reports the result. Returns false if the load stopped early.
@@ -290,27 +297,27 @@ async fn load_file(
     file: &Path,
     check_dates: bool,
     interrupt: &Interrupt,
-) -> Result<bool, Refusal> {
-    let shown = if file.as_os_str() == "-" { "stdin".to_owned() } else { file.display().to_string() };
+) -> Result<bool, LoadCommandError> {
+    let file_name = if file.as_os_str() == "-" { "stdin".to_owned() } else { file.display().to_string() };
     let read = Arc::new(AtomicU64::new(0));
     let size = std::fs::metadata(file).ok().filter(std::fs::Metadata::is_file).map(|m| m.len());
-    let path = args.rejects.clone().unwrap_or_else(|| PathBuf::from(format!("{shown}.rej")));
+    let path = args.rejects.clone().unwrap_or_else(|| PathBuf::from(format!("{file_name}.rej")));
     let rejects = Arc::new(RejectFile::new(path, args.from_line > 1));
-    let counters = Arc::new(Counters { now: interrupt.now.clone(), ..Counters::default() });
-    let opening = apart({
+    let counters = Arc::new(Counters { abort: interrupt.immediate.clone(), ..Counters::default() });
+    let opening = spawn_detached({
         let (args, columns, file) = (args.clone(), columns.to_vec(), file.to_owned());
         let (read, counters, rejects) = (read.clone(), counters.clone(), rejects.clone());
         move || Reader::open(args, columns, &file, check_dates, read, counters, rejects)
     });
     let opened = tokio::select! {
         opened = opening => opened?,
-        () = interrupt.asked.cancelled() => Err("interrupted before the file was read".into()),
+        () = interrupt.graceful.cancelled() => Err("interrupted before the file was read".into()),
     };
-    let reader = opened.map_err(|reason| Refusal::Wrong(format!("{shown}: {reason}")))?;
+    let reader = opened.map_err(|reason| LoadCommandError::Message(format!("{file_name}: {reason}")))?;
     let unit = reader.unit();
 
-    let progress = Progress::start(&shown, Measure::Bytes(read, size), counters.clone());
-    let stopper = interrupt.stops(counters.clone());
+    let progress = Progress::start(&file_name, Measure::Bytes(read, size), counters.clone());
+    let stopper = interrupt.spawn_stop_watcher(counters.clone());
     let (sender, receiver) = mpsc::channel(usize::from(args.jobs));
     let loader = Loader { target: target.clone(), jobs: usize::from(args.jobs), max_errors: args.max_errors };
     let sink: Arc<RejectSink> = {
@@ -321,12 +328,12 @@ async fn load_file(
         let counters = counters.clone();
         async move { loader.run(receiver, counters, sink).await }
     });
-    let reading = apart(move || reader.pump(&sender));
-    let outcome = work.await.map_err(|e| Refusal::Wrong(format!("loader task failed: {e}")))?;
+    let reading = spawn_detached(move || reader.pump(&sender));
+    let outcome = work.await.map_err(|e| LoadCommandError::Message(format!("loader task failed: {e}")))?;
     let ended = tokio::select! {
         biased;
         ended = reading => ended?,
-        () = interrupt.now.cancelled() => Ended::default(),
+        () = interrupt.immediate.cancelled() => ReadResult::default(),
     };
     stopper.abort();
 
@@ -334,27 +341,35 @@ async fn load_file(
     let rejected = counters.rejected.load(Ordering::Acquire);
     let untried = counters.untried.load(Ordering::Acquire);
     let summary = progress.finish();
-    term::say(format_args!("{shown}: {summary}, {} rejected", term::thousands(rejected)));
-    rejects.close().map_err(|e| Refusal::File(rejects.path().display().to_string(), e))?;
+    term::eprint_line(format_args!("{file_name}: {summary}, {} rejected", term::thousands(rejected)));
+    rejects.close().map_err(|e| LoadCommandError::File(rejects.path().display().to_string(), e))?;
     if let Some(first) = rejects.first() {
-        term::say(format_args!("{shown}: rejected rows are in {}; {unit} {first}", rejects.path().display()));
+        term::eprint_line(format_args!(
+            "{file_name}: rejected rows are in {}; {unit} {first}",
+            rejects.path().display()
+        ));
     }
     for warning in &ended.warnings {
-        term::say(format_args!("{shown}: warning: {warning}"));
+        term::eprint_line(format_args!("{file_name}: warning: {warning}"));
     }
     if let Some(failure) = &outcome.failure {
-        term::fail(format_args!("{shown}: {failure}"));
+        term::eprint_error(format_args!("{file_name}: {failure}"));
     }
     if let Some(error) = &ended.error {
-        term::fail(format_args!("{shown}: {error}"));
+        term::eprint_error(format_args!("{file_name}: {error}"));
     }
     if rejected > args.max_errors {
-        term::fail(format_args!("{shown}: stopped after {rejected} rejected rows (--max-errors {})", args.max_errors));
+        term::eprint_error(format_args!(
+            "{file_name}: stopped after {rejected} rejected rows (--max-errors {})",
+            args.max_errors
+        ));
         if untried > 0 {
-            term::say(format_args!("{untried} rows of the same batches were not tried; they are in the reject file"));
+            term::eprint_line(format_args!(
+                "{untried} rows of the same batches were not tried; they are in the reject file"
+            ));
         }
     }
-    let rest = if interrupt.now.is_cancelled() {
+    let rest = if interrupt.immediate.is_cancelled() {
         // Rows that were read but not sent are discarded. Batches are sent in order, so resume after the last one.
         Some(outcome.parts.iter().map(|part| part.last + 1).max().unwrap_or(args.from_line))
     } else {
@@ -362,9 +377,9 @@ async fn load_file(
     };
     let done = rest.is_none() && outcome.failure.is_none() && rejected <= args.max_errors;
     if !done {
-        let account = Account::new(outcome.parts, rest, unit);
-        term::say(format_args!("{shown}: {}", account.sentence(loaded, rejected)));
-        account.advice().iter().for_each(|step| term::say(format_args!("{shown}: {step}")));
+        let report = LoadReport::new(outcome.parts, rest, unit);
+        term::eprint_line(format_args!("{file_name}: {}", report.summary(loaded, rejected)));
+        report.advice().iter().for_each(|step| term::eprint_line(format_args!("{file_name}: {step}")));
     }
     Ok(done)
 }

@@ -18,9 +18,9 @@ use tokio_util::sync::CancellationToken;
 use atoll_cli::client::{Client, ClientError, Target};
 
 /// Maximum number of retries for a batch after a transaction conflict.
-const RETRIES: u32 = 8;
+const MAX_RETRIES: u32 = 8;
 /// The delay before the first retry. It doubles with each attempt.
-const PAUSE: Duration = Duration::from_millis(20);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// A batch of rows to send to the server.
 #[derive(Debug, Default)]
@@ -101,12 +101,12 @@ pub struct Counters {
     /// Set when no more rows should be read.
     pub stop: AtomicBool,
     /// Cancelled to stop immediately, without waiting for rows in flight.
-    pub now: CancellationToken,
+    pub abort: CancellationToken,
 }
 
 /// The outcome of a range of rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum RowsOutcome {
     /// Each row was loaded or passed to the reject sink.
     Done,
     /// Either all rows were loaded, or none.
@@ -117,20 +117,20 @@ pub enum Fate {
 
 /// A range of consecutive source rows with the same outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Part {
+pub struct LineRange {
     /// The line on which the first row starts.
     pub first: u64,
     /// The line on which the last row starts.
     pub last: u64,
     /// The outcome of the rows.
-    pub fate: Fate,
+    pub outcome: RowsOutcome,
 }
 
 /// The result of a load.
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// The outcomes of the attempted rows, in no particular order.
-    pub parts: Vec<Part>,
+    pub parts: Vec<LineRange>,
     /// The line of the first row that was read but not attempted.
     pub resume: Option<u64>,
     /// The error that stopped the load.
@@ -142,7 +142,7 @@ pub struct Outcome {
 pub enum LoadError {
     /// The server rejected the statement rather than a row, or the connection was lost before all rows were sent.
     #[error("{0}")]
-    Refused(ClientError),
+    Rejected(ClientError),
     /// The connection or the server failed during the commit, so the outcome is unknown.
     #[error("{0}")]
     Unknown(ClientError),
@@ -150,7 +150,7 @@ pub enum LoadError {
     #[error("stopped immediately")]
     Abandoned {
         /// True if the end of the COPY data had been sent, so the rows may have been committed.
-        ending: bool,
+        end_sent: bool,
     },
     /// The server reported a different number of rows than were sent.
     #[error("server reported no error but loaded {loaded} of the {sent} rows from line {first} to {last}")]
@@ -169,7 +169,7 @@ pub enum LoadError {
     Connect(#[from] ClientError),
     /// A row was rejected in a load that expects all rows to be valid.
     #[error("server rejected {0}")]
-    RowRefused(String),
+    RowRejected(String),
     /// A rejected row could not be written.
     #[error("could not write rejected row: {0}")]
     Sink(std::io::Error),
@@ -177,11 +177,11 @@ pub enum LoadError {
 
 impl LoadError {
     /// Returns the outcome of the rows that were in flight.
-    fn fate(&self) -> Fate {
+    fn outcome(&self) -> RowsOutcome {
         match self {
-            Self::Unknown(_) | Self::Abandoned { ending: true } => Fate::Unknown,
-            Self::Miscounted { .. } => Fate::Done,
-            _ => Fate::Missing,
+            Self::Unknown(_) | Self::Abandoned { end_sent: true } => RowsOutcome::Unknown,
+            Self::Miscounted { .. } => RowsOutcome::Done,
+            _ => RowsOutcome::Missing,
         }
     }
 }
@@ -199,9 +199,9 @@ pub struct Loader {
 
 /// The rows of a batch that are in flight. Until the end of the data is sent, a COPY has no effect, whatever happens to
 /// the connection.
-struct Way {
+struct InFlight {
     rows: Range<usize>,
-    ending: bool,
+    end_sent: bool,
 }
 
 struct Shared {
@@ -250,24 +250,24 @@ impl Shared {
     async fn work(&self, target: &Target) -> Result<(), LoadError> {
         let mut client = target.connect().await?;
         while let Some(batch) = self.next().await {
-            let mut way = Way { rows: 0..batch.len(), ending: false };
+            let mut in_flight = InFlight { rows: 0..batch.len(), end_sent: false };
             let loaded = tokio::select! {
-                loaded = self.load(&mut client, &batch, &mut way) => loaded,
-                () = self.counters.now.cancelled() => Err(LoadError::Abandoned { ending: way.ending }),
+                loaded = self.load(&mut client, &batch, &mut in_flight) => loaded,
+                () = self.counters.abort.cancelled() => Err(LoadError::Abandoned { end_sent: in_flight.end_sent }),
             };
-            let fate = loaded.as_ref().map_or_else(LoadError::fate, |_| Fate::Done);
-            self.note(&batch, 0..way.rows.start, Fate::Done);
-            self.note(&batch, way.rows.clone(), fate);
-            self.note(&batch, way.rows.end..batch.len(), Fate::Missing);
+            let outcome = loaded.as_ref().map_or_else(LoadError::outcome, |_| RowsOutcome::Done);
+            self.record_outcome(&batch, 0..in_flight.rows.start, RowsOutcome::Done);
+            self.record_outcome(&batch, in_flight.rows.clone(), outcome);
+            self.record_outcome(&batch, in_flight.rows.end..batch.len(), RowsOutcome::Missing);
             loaded?;
         }
         client.close().await;
         Ok(())
     }
 
-    fn note(&self, batch: &Batch, rows: Range<usize>, fate: Fate) {
+    fn record_outcome(&self, batch: &Batch, rows: Range<usize>, outcome: RowsOutcome) {
         if let (Some(&first), Some(&last)) = (batch.lines[rows.clone()].first(), batch.lines[rows].last()) {
-            self.outcome.lock().parts.push(Part { first, last, fate });
+            self.outcome.lock().parts.push(LineRange { first, last, outcome });
         }
     }
 
@@ -279,9 +279,9 @@ impl Shared {
         if !self.counters.stop.load(Ordering::Acquire) {
             return Some(batch);
         }
-        self.note_skipped(&batch);
+        self.record_skipped(&batch);
         while let Some(batch) = self.receive(&mut batches).await {
-            self.note_skipped(&batch);
+            self.record_skipped(&batch);
         }
         None
     }
@@ -291,7 +291,7 @@ impl Shared {
     async fn receive(&self, batches: &mut mpsc::Receiver<Batch>) -> Option<Batch> {
         tokio::select! {
             batch = batches.recv() => batch,
-            () = self.counters.now.cancelled() => None,
+            () = self.counters.abort.cancelled() => None,
         }
     }
 
@@ -299,7 +299,7 @@ impl Shared {
         while self.next().await.is_some() {}
     }
 
-    fn note_skipped(&self, batch: &Batch) {
+    fn record_skipped(&self, batch: &Batch) {
         let resume = &mut self.outcome.lock().resume;
         if let Some(&line) = batch.lines.first() {
             *resume = Some(resume.map_or(line, |earlier| earlier.min(line)));
@@ -312,14 +312,14 @@ impl Shared {
     }
 
     /// Loads a batch in row order. All rows before those in `in_flight` have been loaded or rejected.
-    async fn load(&self, client: &mut Client, batch: &Batch, way: &mut Way) -> Result<(), LoadError> {
+    async fn load(&self, client: &mut Client, batch: &Batch, in_flight: &mut InFlight) -> Result<(), LoadError> {
         let mut ranges: Vec<Range<usize>> = Vec::new();
         ranges.push(0..batch.len());
         while let Some(rows) = ranges.pop() {
             if rows.is_empty() {
                 continue;
             }
-            *way = Way { rows: rows.clone(), ending: false };
+            *in_flight = InFlight { rows: rows.clone(), end_sent: false };
             if self.counters.rejected.load(Ordering::Acquire) > self.max_errors {
                 self.counters.stop.store(true, Ordering::Release);
                 for row in rows {
@@ -328,7 +328,7 @@ impl Shared {
                 }
                 continue;
             }
-            let error = match self.copy(client, batch, way).await? {
+            let error = match self.copy(client, batch, in_flight).await? {
                 Ok(n) => {
                     self.counters.loaded.fetch_add(n, Ordering::AcqRel);
                     continue;
@@ -347,7 +347,7 @@ impl Shared {
                 self.reject(batch, rows.start, error.sqlstate().unwrap_or_default(), &reason)?;
                 continue;
             }
-            match named_row(&error).map(|n| rows.start + n).filter(|bad| rows.contains(bad)) {
+            match row_in_error_context(&error).map(|n| rows.start + n).filter(|bad| rows.contains(bad)) {
                 Some(bad) => ranges.extend([bad + 1..rows.end, bad..bad + 1, rows.start..bad]),
                 None => {
                     let middle = rows.start + rows.len() / 2;
@@ -355,7 +355,7 @@ impl Shared {
                 }
             }
         }
-        way.rows = batch.len()..batch.len();
+        in_flight.rows = batch.len()..batch.len();
         if self.counters.rejected.load(Ordering::Acquire) > self.max_errors {
             self.counters.stop.store(true, Ordering::Release);
         }
@@ -372,32 +372,34 @@ impl Shared {
         &self,
         client: &mut Client,
         batch: &Batch,
-        way: &mut Way,
+        in_flight: &mut InFlight,
     ) -> Result<Result<u64, ClientError>, LoadError> {
-        let rows = way.rows.clone();
+        let rows = in_flight.rows.clone();
         let (first, last) = (batch.lines[rows.start], batch.lines[rows.end - 1]);
         let sent = rows.len() as u64;
-        let mut pause = PAUSE;
+        let mut delay = INITIAL_RETRY_DELAY;
         for attempt in 0.. {
-            way.ending = false;
+            in_flight.end_sent = false;
             let copied = async {
                 client.copy_start(&batch.statement).await?;
                 client.copy_data(batch.slice(rows.clone())).await?;
-                way.ending = true;
+                in_flight.end_sent = true;
                 client.copy_end().await
             }
             .await;
             return match copied {
                 Ok(loaded) if loaded != sent => Err(LoadError::Miscounted { loaded, sent, first, last }),
                 Ok(loaded) => Ok(Ok(loaded)),
-                Err(error) if error.sqlstate().is_some_and(is_conflict) && attempt < RETRIES => {
-                    tokio::time::sleep(pause).await;
-                    pause *= 2;
+                Err(error) if error.sqlstate().is_some_and(is_conflict) && attempt < MAX_RETRIES => {
+                    tokio::time::sleep(delay).await;
+                    delay *= 2;
                     continue;
                 }
-                Err(error) if is_about_a_row(&error) => Ok(Err(error)),
-                Err(error) if way.ending && error.sqlstate().is_none_or(leaves_doubt) => Err(LoadError::Unknown(error)),
-                Err(error) => Err(LoadError::Refused(error)),
+                Err(error) if is_row_error(&error) => Ok(Err(error)),
+                Err(error) if in_flight.end_sent && error.sqlstate().is_none_or(is_outcome_unknown) => {
+                    Err(LoadError::Unknown(error))
+                }
+                Err(error) => Err(LoadError::Rejected(error)),
             };
         }
         unreachable!("the retry loop only exits by returning")
@@ -411,24 +413,25 @@ fn is_conflict(code: &str) -> bool {
 
 /// Returns true for errors after which the transaction may have committed: an unknown outcome, a lost connection or a
 /// server shutdown.
-fn leaves_doubt(code: &str) -> bool {
+fn is_outcome_unknown(code: &str) -> bool {
     code == "40003" || code.starts_with("08") || code.starts_with("57P0")
 }
 
 /// Returns true for errors caused by the data: data exceptions, constraint violations, oversized values and unsupported
 /// values (such as NaN for numeric). An unsupported value differs from an unsupported statement in that its context
 /// names a column.
-fn is_about_a_row(error: &ClientError) -> bool {
+fn is_row_error(error: &ClientError) -> bool {
     let ClientError::Server(e) = error else {
         return false;
     };
-    let of_a_column = || named_row(error).is_some() && e.context.as_ref().is_some_and(|c| c.contains(", column "));
+    let of_a_column =
+        || row_in_error_context(error).is_some() && e.context.as_ref().is_some_and(|c| c.contains(", column "));
     e.code.starts_with("22") || e.code.starts_with("23") || e.code == "54000" || (e.code == "0A000" && of_a_column())
 }
 
 /// Returns the 0-based row named in an error's context (`COPY t, line 5, column a: ...`). This is only a hint, and a
 /// wrong one costs an extra statement.
-fn named_row(error: &ClientError) -> Option<usize> {
+fn row_in_error_context(error: &ClientError) -> Option<usize> {
     let ClientError::Server(error) = error else {
         return None;
     };
@@ -444,7 +447,7 @@ mod tests {
     use atoll_cli::client::ServerError;
 
     #[test]
-    fn rows_are_cut_out_of_a_batch() {
+    fn slices_rows_of_a_batch() {
         let mut batch = Batch::default();
         for (line, row) in [(2, "a\n"), (3, "bb\n"), (5, "c\n")] {
             batch.data.extend_from_slice(row.as_bytes());
@@ -457,11 +460,11 @@ mod tests {
     }
 
     #[test]
-    fn the_line_that_an_error_names_is_found() {
+    fn finds_line_in_error_context() {
         let error =
             |context: &str| ClientError::from(ServerError { context: Some(context.into()), ..ServerError::default() });
-        assert_eq!(named_row(&error("COPY t, line 5, column a: \"x\"")), Some(4));
-        assert_eq!(named_row(&error("COPY t, line 1")), Some(0));
-        assert_eq!(named_row(&error("SQL function \"f\"")), None);
+        assert_eq!(row_in_error_context(&error("COPY t, line 5, column a: \"x\"")), Some(4));
+        assert_eq!(row_in_error_context(&error("COPY t, line 1")), Some(0));
+        assert_eq!(row_in_error_context(&error("SQL function \"f\"")), None);
     }
 }

@@ -10,9 +10,9 @@ use super::pipeline::Counters;
 use atoll_cli::term;
 
 /// The refresh interval of the bar.
-const TICK: Duration = Duration::from_millis(100);
+const BAR_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between progress lines when there is no terminal.
-const LINE: Duration = Duration::from_secs(5);
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The quantity that a progress bar tracks.
 pub enum Measure {
@@ -50,14 +50,14 @@ impl Progress {
         let (began, shown, counted, label) = (Instant::now(), bar.clone(), counters.clone(), label.to_owned());
         let task = tokio::spawn(async move {
             let hidden = shown.is_hidden();
-            let mut ticks = tokio::time::interval(if hidden { LINE } else { TICK });
+            let mut ticks = tokio::time::interval(if hidden { LINE_INTERVAL } else { BAR_INTERVAL });
             ticks.tick().await;
             loop {
                 ticks.tick().await;
                 let rows = counted.loaded.load(Ordering::Relaxed);
                 let message = format!("{} rows, {}/s", term::thousands(rows), rate(rows, began.elapsed()));
                 if hidden {
-                    term::say(format_args!("{label}: {message}"));
+                    term::eprint_line(format_args!("{label}: {message}"));
                     continue;
                 }
                 shown.set_position(match &measure {

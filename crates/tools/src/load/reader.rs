@@ -11,7 +11,7 @@ use super::csv_rows::CsvRows;
 use super::dates::DateCheck;
 use super::encoding::check_utf8;
 use super::json::{JsonRows, Objects, spans_lines};
-use super::layout::{Given, Layout, TableColumn, find_header, separator_line};
+use super::layout::{Layout, LayoutOptions, TableColumn, find_header, separator_line};
 use super::numbers::NumberFormat;
 use super::pipeline::{Batch, Counters, Reject};
 use super::records::Records;
@@ -73,7 +73,7 @@ impl Converter {
 
 /// The result of reading a file.
 #[derive(Debug, Default)]
-pub struct Ended {
+pub struct ReadResult {
     /// The first line that was not sent, or `None` if all were.
     pub rest: Option<u64>,
     /// The read error at that line.
@@ -112,7 +112,7 @@ impl Reader {
             }
             Format::Csv => {
                 let mut records = Records::new(text.input, Some(b'"'));
-                let layout = begin(&args, &columns, &text.head, &mut records, &mut first)?;
+                let layout = read_csv_layout(&args, &columns, &text.head, &mut records, &mut first)?;
                 (Source::Records(records), Converter::Csv(CsvRows::new(layout, rules)))
             }
         };
@@ -156,7 +156,7 @@ impl Reader {
     }
 
     /// Reads and sends batches until the file ends or the load is stopped.
-    pub fn pump(mut self, sender: &mpsc::Sender<Batch>) -> Ended {
+    pub fn pump(mut self, sender: &mpsc::Sender<Batch>) -> ReadResult {
         let mut record = Vec::new();
         loop {
             if self.counters.stop.load(Ordering::Acquire) {
@@ -184,11 +184,11 @@ impl Reader {
         self.finish(None, None)
     }
 
-    fn finish(self, rest: Option<u64>, error: Option<io::Error>) -> Ended {
+    fn finish(self, rest: Option<u64>, error: Option<io::Error>) -> ReadResult {
         let unit = self.unit();
         let mut warnings = self.converter.warnings();
-        warnings.extend(self.dates.doubts().iter().map(|doubt| doubt.warning(unit)));
-        Ended { rest, error, warnings }
+        warnings.extend(self.dates.ambiguities().iter().map(|doubt| doubt.warning(unit)));
+        ReadResult { rest, error, warnings }
     }
 
     /// Reads one record. Returns false at the end of the input.
@@ -208,12 +208,12 @@ impl Reader {
             return Ok(false);
         }
         if line >= self.args.from_line {
-            self.take(line, record)?;
+            self.add_record(line, record)?;
         }
         Ok(true)
     }
 
-    fn take(&mut self, line: u64, record: &[u8]) -> io::Result<()> {
+    fn add_record(&mut self, line: u64, record: &[u8]) -> io::Result<()> {
         let start = self.batch.data.len();
         let (source, converted) = match &mut self.converter {
             Converter::Csv(rows) => {
@@ -230,7 +230,7 @@ impl Reader {
         let batch = &mut self.batch;
         if let Err(bad) = converted {
             batch.data.truncate(start);
-            return self.refuse(line, record, &bad);
+            return self.reject(line, record, &bad);
         }
         self.dates.observe(line, &batch.data[start..]);
         // The reject file shows source rows. A batch stores them separately only once a row was changed.
@@ -247,7 +247,7 @@ impl Reader {
         Ok(())
     }
 
-    fn refuse(&self, line: u64, row: &[u8], bad: &BadRow) -> io::Result<()> {
+    fn reject(&self, line: u64, row: &[u8], bad: &BadRow) -> io::Result<()> {
         self.rejects.write(&Reject { line, sqlstate: bad.sqlstate, reason: &bad.reason, row })?;
         if self.counters.rejected.fetch_add(1, Ordering::AcqRel) >= self.args.max_errors {
             self.counters.stop.store(true, Ordering::Release);
@@ -267,7 +267,7 @@ impl Reader {
 }
 
 /// Reads a CSV file's header and first row, and returns its layout. The row is stored in `first`.
-fn begin(
+fn read_csv_layout(
     args: &LoadArgs,
     columns: &[TableColumn],
     head: &[u8],
@@ -275,10 +275,10 @@ fn begin(
     first: &mut Option<(u64, Vec<u8>)>,
 ) -> Result<Layout, String> {
     records.skip_lines(args.skip_lines).map_err(|e| e.to_string())?;
-    let mut next = |says: &dyn Fn(&[u8]) -> bool| loop {
+    let mut next = |accepts: &dyn Fn(&[u8]) -> bool| loop {
         let mut record = Vec::new();
         match records.next(&mut record).map_err(|e| e.to_string())? {
-            Some(line) if says(&record) => return Ok::<_, String>(Some((line, record))),
+            Some(line) if accepts(&record) => return Ok::<_, String>(Some((line, record))),
             Some(_) => {}
             None => return Ok(None),
         }
@@ -296,7 +296,7 @@ fn begin(
             return Err("the file is empty; a header was expected".into());
         }
     }
-    let given = Given {
+    let options = LayoutOptions {
         table: args.table.as_deref().unwrap_or_default(),
         delimiter,
         columns: &args.columns,
@@ -304,7 +304,7 @@ fn begin(
         ignore_extra: args.ignore_extra,
     };
     let header_text = header.as_ref().map(|(_, record)| record.as_slice());
-    let layout = Layout::new(header_text, columns, &given);
+    let layout = Layout::new(header_text, columns, &options);
     // With --ignore-extra, a title such as `Name,Sales report` could be mistaken for a header.
     if (layout.is_err() || args.ignore_extra)
         && args.columns.is_empty()
@@ -320,13 +320,13 @@ fn begin(
     let mut layout = layout?;
     *first = next(&|record: &[u8]| layout.row(record).is_some())?;
     if let Some((_, row)) = first {
-        let is_told = delimiter.is_some() || (header.is_some() && args.columns.is_empty());
+        let is_specified = delimiter.is_some() || (header.is_some() && args.columns.is_empty());
         // If rejected rows are allowed, this may just be a bad row.
-        if let Some(other) = layout.doubt(row).filter(|_| !is_told && args.max_errors == 0) {
+        if let Some(other) = layout.suggest_delimiter(row).filter(|_| !is_specified && args.max_errors == 0) {
             let n = layout.loaded.len();
             return Err(format!("the first row has no comma, but {n} columns are expected; try --delimiter '{other}'"));
         }
-        layout.learn(row);
+        layout.inspect_first_row(row);
     }
     Ok(layout)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::sync::atomic::Ordering;
 
-use super::pipeline::{Batch, Fate, LoadError, Part};
+use super::pipeline::{Batch, LineRange, LoadError, RowsOutcome};
 use super::*;
 use atoll_bench::Server;
 use clap::Parser;
@@ -15,18 +15,18 @@ struct Cli {
     load: LoadArgs,
 }
 
-struct World {
+struct Fixture {
     server: Server,
     directory: tempfile::TempDir,
 }
 
-impl World {
+impl Fixture {
     async fn start() -> Self {
         let server = Server::postgres(None, &[]).await.expect("PostgreSQL should start; scripts/test installs it");
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let world = Self { server, directory };
-        world.query("CREATE TABLE t (id int PRIMARY KEY, name text NOT NULL, v numeric CHECK (v >= 0))").await;
-        world
+        let fixture = Self { server, directory };
+        fixture.query("CREATE TABLE t (id int PRIMARY KEY, name text NOT NULL, v numeric CHECK (v >= 0))").await;
+        fixture
     }
 
     async fn query(&self, sql: &str) -> Vec<String> {
@@ -65,9 +65,9 @@ impl World {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_row_is_loaded_or_rejected() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     for (seed, batch_rows, jobs) in [(1u64, "1", "1"), (2, "7", "3"), (3, "1000", "2"), (4, "100000", "1")] {
-        world.query("TRUNCATE t").await;
+        fixture.query("TRUNCATE t").await;
         let (mut text, mut good, mut bad) = ("v,id,name\n".to_owned(), BTreeSet::new(), Vec::new());
         for id in 0..1000u64 {
             let line = id + 2;
@@ -90,88 +90,88 @@ async fn every_row_is_loaded_or_rejected() {
             }
         }
         assert!(bad.len() > 10 && good.len() > 500, "seed {seed} makes {} bad rows", bad.len());
-        let file = world.write("rows.csv", &text);
+        let file = fixture.write("rows.csv", &text);
         let allowed = bad.len().to_string();
         let flags = ["--max-errors", &allowed, "--batch-rows", batch_rows, "--jobs", jobs, &file];
-        assert!(world.load(&flags).await, "seed {seed}");
-        assert_eq!(world.ids().await, good, "seed {seed}");
-        let mut rejected = world.rejects(&file);
+        assert!(fixture.load(&flags).await, "seed {seed}");
+        assert_eq!(fixture.ids().await, good, "seed {seed}");
+        let mut rejected = fixture.rejects(&file);
         rejected.sort();
         assert_eq!(rejected, bad, "seed {seed}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_load_that_stops_can_go_on_where_it_says() {
-    let world = World::start().await;
+async fn stopped_load_can_be_resumed() {
+    let fixture = Fixture::start().await;
     let mut text = "id,name\n".to_owned();
     for id in 0..5000 {
         text.push_str(&if id == 1234 { "oops,n\n".to_owned() } else { format!("{id},n\n") });
     }
-    let file = world.write("rows.csv", &text);
-    assert!(!world.load(&["--batch-rows", "100", "--jobs", "2", &file]).await);
-    let (loaded, rejects) = (world.ids().await, world.rejects(&file));
+    let file = fixture.write("rows.csv", &text);
+    assert!(!fixture.load(&["--batch-rows", "100", "--jobs", "2", &file]).await);
+    let (loaded, rejects) = (fixture.ids().await, fixture.rejects(&file));
     // Line 2 is row 0. The rows that are neither loaded nor rejected form one range at the end of the file.
-    let dealt: BTreeSet<u64> = loaded.iter().map(|id| id + 2).chain(rejects.iter().map(|r| r.0)).collect();
-    assert_eq!(dealt.len(), loaded.len() + rejects.len(), "no row should be both loaded and rejected");
-    let next = dealt.last().expect("at least one row should be processed") + 1;
-    assert!(dealt.iter().copied().eq(2..next), "no row should be skipped");
+    let processed: BTreeSet<u64> = loaded.iter().map(|id| id + 2).chain(rejects.iter().map(|r| r.0)).collect();
+    assert_eq!(processed.len(), loaded.len() + rejects.len(), "no row should be both loaded and rejected");
+    let next = processed.last().expect("at least one row should be processed") + 1;
+    assert!(processed.iter().copied().eq(2..next), "no row should be skipped");
     assert!(rejects.iter().any(|(line, code, _)| (*line, code.as_str()) == (1236, "22P02")));
     let rest = next.to_string();
-    assert!(world.load(&["--from-line", &rest, &file]).await);
-    assert_eq!(world.ids().await.len() + rejects.len(), 5000);
+    assert!(fixture.load(&["--from-line", &rest, &file]).await);
+    assert_eq!(fixture.ids().await.len() + rejects.len(), 5000);
 }
 
 /// If the server fails for a reason unrelated to the rows, the missing rows are reported and can be loaded later.
 #[tokio::test(flavor = "multi_thread")]
-async fn rows_that_a_refused_statement_leaves_out_are_known() {
-    let world = World::start().await;
-    world
+async fn rows_missing_after_a_statement_error_can_be_loaded() {
+    let fixture = Fixture::start().await;
+    fixture
         .query(
             "CREATE FUNCTION full_disk() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
         RAISE EXCEPTION 'no space' USING ERRCODE = '53100'; END $$",
         )
         .await;
-    world
+    fixture
         .query(
             "CREATE TRIGGER full_disk BEFORE INSERT ON t FOR EACH ROW WHEN (NEW.id = 35) EXECUTE FUNCTION full_disk()",
         )
         .await;
     let rows: String = (2..=60).map(|id| format!("{id},\"n\nn\"\n\n")).collect();
-    let file = world.write("rows.csv", &format!("id,name\n{rows}"));
-    assert!(!world.load(&["--batch-rows", "10", "--jobs", "1", &file]).await);
+    let file = fixture.write("rows.csv", &format!("id,name\n{rows}"));
+    assert!(!fixture.load(&["--batch-rows", "10", "--jobs", "1", &file]).await);
     // Each row takes three lines, starting at line 2. The fourth batch starts with row 32.
-    assert_eq!(world.ids().await, (2..32).collect());
-    world.query("DROP TRIGGER full_disk ON t").await;
+    assert_eq!(fixture.ids().await, (2..32).collect());
+    fixture.query("DROP TRIGGER full_disk ON t").await;
     let from = (2 + 3 * 30).to_string();
-    assert!(world.load(&["--from-line", &from, "--to-line", "100", &file]).await);
-    assert_eq!(world.ids().await, (2..=34).collect());
-    assert!(world.load(&["--from-line", "101", &file]).await);
-    assert_eq!(world.ids().await, (2..=60).collect());
+    assert!(fixture.load(&["--from-line", &from, "--to-line", "100", &file]).await);
+    assert_eq!(fixture.ids().await, (2..=34).collect());
+    assert!(fixture.load(&["--from-line", "101", &file]).await);
+    assert_eq!(fixture.ids().await, (2..=60).collect());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn json_and_gzip_and_globs() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     packed.write_all(b"{\"name\":\"a\\nb\",\"id\":1,\"v\":12345678901234567890.5}\n\n{\"id\":2}\n").expect("in memory");
     let packed = packed.finish().expect("in memory");
-    std::fs::write(world.directory.path().join("a.jsonl.gz"), packed).expect("the file is written");
-    world.write("b.jsonl", "{\"id\":3,\"name\":\"c\",\"v\":null}\nnonsense\n");
-    let glob = world.directory.path().join("*.jsonl*").to_string_lossy().into_owned();
-    assert!(world.load(&["--max-errors", "1", &glob]).await);
-    assert_eq!(world.ids().await, BTreeSet::from([1, 3]));
-    assert_eq!(world.query("SELECT v FROM t WHERE name = E'a\\nb'").await, ["12345678901234567890.5"]);
-    let rejects = world.rejects(&world.directory.path().join("a.jsonl.gz").to_string_lossy());
+    std::fs::write(fixture.directory.path().join("a.jsonl.gz"), packed).expect("the file is written");
+    fixture.write("b.jsonl", "{\"id\":3,\"name\":\"c\",\"v\":null}\nnonsense\n");
+    let glob = fixture.directory.path().join("*.jsonl*").to_string_lossy().into_owned();
+    assert!(fixture.load(&["--max-errors", "1", &glob]).await);
+    assert_eq!(fixture.ids().await, BTreeSet::from([1, 3]));
+    assert_eq!(fixture.query("SELECT v FROM t WHERE name = E'a\\nb'").await, ["12345678901234567890.5"]);
+    let rejects = fixture.rejects(&fixture.directory.path().join("a.jsonl.gz").to_string_lossy());
     assert_eq!(rejects, [(3, "23502".to_owned(), "{\"id\":2}".to_owned())]);
-    let rejects = world.rejects(&world.directory.path().join("b.jsonl").to_string_lossy());
+    let rejects = fixture.rejects(&fixture.directory.path().join("b.jsonl").to_string_lossy());
     assert_eq!(rejects, [(2, "22P04".to_owned(), "nonsense".to_owned())]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_that_breaks_is_reported_as_unknown() {
-    let world = World::start().await;
-    let target = world.server.target.clone();
+    let fixture = Fixture::start().await;
+    let target = fixture.server.target.clone();
     let (sender, receiver) = mpsc::channel(1);
     let counters = Arc::new(Counters::default());
     let sink: Arc<RejectSink> = Arc::new(|r: &Reject<'_>| panic!("unexpected rejected row: {r:?}"));
@@ -181,13 +181,13 @@ async fn a_connection_that_breaks_is_reported_as_unknown() {
         async move { loader.run(receiver, counters, sink).await }
     });
     // A trigger terminates the session in the middle of a COPY.
-    world
+    fixture
         .query(
             "CREATE FUNCTION hang_up() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
         PERFORM pg_terminate_backend(pg_backend_pid()); RETURN NEW; END $$",
         )
         .await;
-    world
+    fixture
         .query("CREATE TRIGGER hang_up BEFORE INSERT ON t FOR EACH ROW WHEN (NEW.id = 15) EXECUTE FUNCTION hang_up()")
         .await;
     for first in [1u64, 11, 21] {
@@ -202,9 +202,9 @@ async fn a_connection_that_breaks_is_reported_as_unknown() {
     drop(sender);
     let outcome = running.await.expect("the loader does not panic");
     assert!(matches!(outcome.failure, Some(LoadError::Unknown(_))), "{:?}", outcome.failure);
-    let part = |first, last, fate| Part { first, last, fate };
-    assert_eq!(outcome.parts, [part(1, 10, Fate::Done), part(11, 20, Fate::Unknown)]);
+    let part = |first, last, fate| LineRange { first, last, outcome: fate };
+    assert_eq!(outcome.parts, [part(1, 10, RowsOutcome::Done), part(11, 20, RowsOutcome::Unknown)]);
     assert_eq!(outcome.resume, Some(21));
     assert_eq!(counters.loaded.load(Ordering::Acquire), 10);
-    assert_eq!(world.ids().await.len(), 10);
+    assert_eq!(fixture.ids().await.len(), 10);
 }

@@ -1,6 +1,6 @@
 //! Opens input files and normalizes them to UTF-8 with LF or CRLF line endings.
 //!
-//! Invariant: a file's compression and encoding are determined by its first [`HEAD`] bytes and `--encoding`, never by
+//! Invariant: a file's compression and encoding are determined by its first [`HEAD_BYTES`] bytes and `--encoding`, never by
 //! its name. A plain UTF-8 file is passed through unchanged.
 
 use std::fs::File;
@@ -15,9 +15,9 @@ use flate2::read::MultiGzDecoder;
 use super::encoding::{Transcoder, check_plausible, detect};
 
 /// Number of leading bytes used to detect a file's format.
-const HEAD: usize = 64 << 10;
+const HEAD_BYTES: usize = 64 << 10;
 /// The size of the read buffer.
-const BUFFER: usize = 256 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
 
 type Input = Box<dyn Read + Send>;
 /// A buffered reader of normalized text.
@@ -41,7 +41,10 @@ pub fn open(path: &Path, encoding: Option<&'static Encoding>, count: Arc<AtomicU
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
     let gzip = head.starts_with(&[0x1f, 0x8b]);
-    read(if gzip { Box::new(MultiGzDecoder::new(BufReader::with_capacity(BUFFER, file))) } else { file }, encoding)
+    read(
+        if gzip { Box::new(MultiGzDecoder::new(BufReader::with_capacity(BUFFER_BYTES, file))) } else { file },
+        encoding,
+    )
 }
 
 /// Normalizes the encoding and line endings of an uncompressed input.
@@ -61,16 +64,16 @@ fn read(bytes: Input, encoding: Option<&'static Encoding>) -> io::Result<Text> {
         head.drain(..3);
     }
     if ends_lines_with_cr(&head) {
-        text = Box::new(CarriageReturns { inner: text, after_one: false });
+        text = Box::new(CarriageReturns { inner: text, after_cr: false });
         head.iter_mut().filter(|b| **b == b'\r').for_each(|b| *b = b'\n');
     }
-    Ok(Text { input: BufReader::with_capacity(BUFFER, text), head })
+    Ok(Text { input: BufReader::with_capacity(BUFFER_BYTES, text), head })
 }
 
 /// Returns the start of an input, and a reader over all of it.
 fn peek(mut input: impl Read + Send + 'static) -> io::Result<(Vec<u8>, Input)> {
     let mut head = Vec::new();
-    input.by_ref().take(HEAD as u64).read_to_end(&mut head)?;
+    input.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head)?;
     Ok((head.clone(), Box::new(Cursor::new(head).chain(input))))
 }
 
@@ -105,7 +108,7 @@ impl<R: Read> Read for Counted<R> {
 /// Converts CR and CRLF to LF.
 struct CarriageReturns<R> {
     inner: R,
-    after_one: bool,
+    after_cr: bool,
 }
 
 impl<R: Read> Read for CarriageReturns<R> {
@@ -115,11 +118,11 @@ impl<R: Read> Read for CarriageReturns<R> {
             let mut kept = 0;
             for at in 0..read {
                 let byte = buffer[at];
-                if !(byte == b'\n' && self.after_one) {
+                if !(byte == b'\n' && self.after_cr) {
                     buffer[kept] = if byte == b'\r' { b'\n' } else { byte };
                     kept += 1;
                 }
-                self.after_one = byte == b'\r';
+                self.after_cr = byte == b'\r';
             }
             // Returning 0 would signal the end of the input, so read again if all bytes were dropped.
             if kept > 0 || read == 0 {
@@ -172,7 +175,7 @@ mod tests {
         }
         assert_eq!(text(b"a,\"b\nc\"\rd,e\r"), "a,\"b\nc\"\nd,e\n");
         // A file with other line endings may have been appended.
-        let long = "a\r".repeat(HEAD);
-        assert!(text(format!("{long}b\r\nc\nd").as_bytes()) == format!("{}b\nc\nd", "a\n".repeat(HEAD)));
+        let long = "a\r".repeat(HEAD_BYTES);
+        assert!(text(format!("{long}b\r\nc\nd").as_bytes()) == format!("{}b\nc\nd", "a\n".repeat(HEAD_BYTES)));
     }
 }

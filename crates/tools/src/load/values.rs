@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quoted_marker_is_null_only_if_it_is_no_value() {
+    fn quoted_marker_is_null_only_if_it_is_not_a_valid_value() {
         for (data_type, null, is_null) in [
             ("integer", "", true),
             ("date", "n/a", true),

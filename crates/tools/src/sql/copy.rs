@@ -57,14 +57,16 @@ impl Shell {
     /// Runs `\copy` with the given arguments. Returns false if it failed.
     pub async fn copy(&mut self, text: &str) -> Result<bool, ShellError> {
         let Some(command) = parse(text.trim_end_matches(';')) else {
-            self.complain("\\copy: expected \\copy TABLE from 'FILE' [OPTIONS] or \\copy TABLE to 'FILE' [OPTIONS]");
+            self.print_message(
+                "\\copy: expected \\copy TABLE from 'FILE' [OPTIONS] or \\copy TABLE to 'FILE' [OPTIONS]",
+            );
             return Ok(false);
         };
         let opened = if command.from { File::open(&command.path) } else { File::create(&command.path) };
         let mut file = match opened {
             Ok(file) => file,
             Err(error) => {
-                self.complain(&format!("{}: {error}", command.path));
+                self.print_message(&format!("{}: {error}", command.path));
                 return Ok(false);
             }
         };
@@ -80,7 +82,7 @@ impl Shell {
                 Event::Complete(tag) if self.tags => writeln!(self.out, "{tag}")?,
                 Event::Error(error) => {
                     ok = false;
-                    self.complain(error.render(&command.sql).trim_end());
+                    self.print_message(error.render(&command.sql).trim_end());
                 }
                 Event::Ready => break,
                 _ => {}

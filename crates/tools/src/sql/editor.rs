@@ -13,11 +13,11 @@ use rustyline::{CompletionType, Config, Context, Editor, Helper};
 
 use super::run::Shell;
 use super::split::{Piece, Splitter};
-use super::{End, ShellError};
+use super::{ShellError, ShellExit};
 use atoll_cli::term;
 
 /// Maximum number of history entries.
-const HISTORY: usize = 10_000;
+const MAX_HISTORY_ENTRIES: usize = 10_000;
 /// Maximum number of table and column names fetched for completion.
 const MAX_NAMES: usize = 20_000;
 
@@ -31,17 +31,17 @@ const META: &str = "\\? \\copy \\d \\di \\dt \\dv \\i \\l \\q \\timing \\x";
 
 /// The completion helper.
 #[derive(Default)]
-struct Words {
+struct CompletionHelper {
     names: Vec<String>,
     /// True while COPY rows are being typed, when Tab inserts a tab character.
-    rows: bool,
+    in_copy_data: bool,
 }
 
-impl Completer for Words {
+impl Completer for CompletionHelper {
     type Candidate = Pair;
 
     fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<Pair>)> {
-        if self.rows {
+        if self.in_copy_data {
             let tab = String::from("\t");
             return Ok((at, vec![Pair { display: tab.clone(), replacement: tab }]));
         }
@@ -68,24 +68,24 @@ impl Completer for Words {
     }
 }
 
-impl Hinter for Words {
+impl Hinter for CompletionHelper {
     type Hint = String;
 }
-impl Highlighter for Words {}
-impl Validator for Words {}
-impl Helper for Words {}
+impl Highlighter for CompletionHelper {}
+impl Validator for CompletionHelper {}
+impl Helper for CompletionHelper {}
 
 /// Reads and runs statements until `\q` or Ctrl-D.
-pub async fn interact(shell: &mut Shell, quiet: bool) -> Result<End, ShellError> {
+pub async fn interact(shell: &mut Shell, quiet: bool) -> Result<ShellExit, ShellError> {
     let config = Config::builder()
-        .max_history_size(HISTORY)
+        .max_history_size(MAX_HISTORY_ENTRIES)
         .map_err(io::Error::other)?
         .history_ignore_space(true)
         .auto_add_history(false)
         .completion_type(CompletionType::List)
         .build();
-    let mut editor: Editor<Words, FileHistory> = Editor::with_config(config).map_err(io::Error::other)?;
-    editor.set_helper(Some(Words::default()));
+    let mut editor: Editor<CompletionHelper, FileHistory> = Editor::with_config(config).map_err(io::Error::other)?;
+    editor.set_helper(Some(CompletionHelper::default()));
     let history = history_file();
     if let Some(path) = &history {
         // There is no history file on first use.
@@ -93,7 +93,7 @@ pub async fn interact(shell: &mut Shell, quiet: bool) -> Result<End, ShellError>
     }
     if !quiet {
         let version = shell.client.parameter("server_version").unwrap_or("unknown");
-        term::say(format_args!(
+        term::eprint_line(format_args!(
             "atoll {} at {}, server {version}. Type \\? for help, \\q to quit.",
             env!("CARGO_PKG_VERSION"),
             shell.target.address(),
@@ -152,10 +152,10 @@ pub async fn interact(shell: &mut Shell, quiet: bool) -> Result<End, ShellError>
             let _ = std::fs::create_dir_all(dir);
         }
         if let Err(error) = editor.save_history(path) {
-            term::fail(format_args!("could not save history to {}: {error}", path.display()));
+            term::eprint_error(format_args!("could not save history to {}: {error}", path.display()));
         }
     }
-    Ok(End::Done)
+    Ok(ShellExit::Done)
 }
 
 /// Returns the path of the history file: `ATOLL_HISTORY`, or the XDG state directory.
@@ -187,7 +187,7 @@ async fn names(shell: &mut Shell) -> Result<Vec<String>, ShellError> {
 
 /// Reads the rows of an interactive `COPY ... FROM STDIN` line by line, until `\.` or Ctrl-D.
 struct TypedRows<'a> {
-    editor: &'a mut Editor<Words, FileHistory>,
+    editor: &'a mut Editor<CompletionHelper, FileHistory>,
     line: Vec<u8>,
     at: usize,
 }
@@ -207,9 +207,9 @@ impl BufRead for TypedRows<'_> {
         if self.at == self.line.len() {
             self.at = 0;
             let editor = &mut *self.editor;
-            let rows = |editor: &mut Editor<Words, FileHistory>, on| {
+            let rows = |editor: &mut Editor<CompletionHelper, FileHistory>, on| {
                 if let Some(helper) = editor.helper_mut() {
-                    helper.rows = on;
+                    helper.in_copy_data = on;
                 }
             };
             rows(editor, true);

@@ -52,7 +52,7 @@ impl Shell {
             "\\dv" => return self.relations("'v','m'", argument).await,
             "\\di" => return self.indexes(argument).await,
             _ => {
-                self.complain(&format!("invalid command {name}. Try \\? for help."));
+                self.print_message(&format!("invalid command {name}. Try \\? for help."));
                 return Ok(false);
             }
         }
@@ -64,14 +64,14 @@ impl Shell {
         let file = match std::fs::File::open(path) {
             Ok(file) => file,
             Err(error) => {
-                self.complain(&format!("{path}: {error}"));
+                self.print_message(&format!("{path}: {error}"));
                 return Ok(false);
             }
         };
-        let (outer, place) = (self.script.replace(path.to_owned()), (self.line, self.copy_lines));
+        let (outer, position) = (self.script.replace(path.to_owned()), (self.line, self.copy_lines));
         self.copy_lines = 0;
         let ok = Box::pin(script(self, io::BufReader::new(file))).await;
-        (self.script, (self.line, self.copy_lines)) = (outer, place);
+        (self.script, (self.line, self.copy_lines)) = (outer, position);
         ok
     }
 
@@ -114,13 +114,13 @@ impl Shell {
         let result = match self.client.query(&columns).await {
             Ok(result) => result,
             Err(ClientError::Server(error)) => {
-                self.complain(error.render(&columns).trim_end());
+                self.print_message(error.render(&columns).trim_end());
                 return Ok(false);
             }
             Err(error) => return Err(error.into()),
         };
         if result.rows.is_empty() {
-            self.complain(&format!("Did not find any relation named \"{name}\"."));
+            self.print_message(&format!("Did not find any relation named \"{name}\"."));
             return Ok(false);
         }
         self.print_table(&format!("Table \"{name}\""), &result)?;
@@ -186,7 +186,7 @@ impl Shell {
                 Ok(true)
             }
             Err(ClientError::Server(error)) => {
-                self.complain(error.render(sql).trim_end());
+                self.print_message(error.render(sql).trim_end());
                 Ok(false)
             }
             Err(error) => Err(error.into()),

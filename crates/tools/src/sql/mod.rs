@@ -83,20 +83,20 @@ impl SqlArgs {
 
 /// The exit status of the shell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum ShellExit {
     Done,
     Failed,
     NoConnection,
     ScriptFailed,
 }
 
-impl From<End> for ExitCode {
-    fn from(end: End) -> Self {
+impl From<ShellExit> for ExitCode {
+    fn from(end: ShellExit) -> Self {
         Self::from(match end {
-            End::Done => 0,
-            End::Failed => 1,
-            End::NoConnection => 2,
-            End::ScriptFailed => 3,
+            ShellExit::Done => 0,
+            ShellExit::Failed => 1,
+            ShellExit::NoConnection => 2,
+            ShellExit::ScriptFailed => 3,
         })
     }
 }
@@ -121,8 +121,8 @@ pub async fn run(args: SqlArgs) -> ExitCode {
     let (target, client) = match client {
         Ok(connected) => connected,
         Err(error) => {
-            term::fail(error);
-            return End::NoConnection.into();
+            term::eprint_error(error);
+            return ShellExit::NoConnection.into();
         }
     };
     let style =
@@ -136,22 +136,22 @@ pub async fn run(args: SqlArgs) -> ExitCode {
     let flushed = shell.out.flush();
     match ended {
         Ok(end) if flushed.is_ok() => end.into(),
-        Ok(_) => End::Failed.into(),
+        Ok(_) => ShellExit::Failed.into(),
         // The reader has closed the pipe, which is not an error.
-        Err(ShellError::Io(e)) if e.kind() == io::ErrorKind::BrokenPipe => End::Done.into(),
+        Err(ShellError::Io(e)) if e.kind() == io::ErrorKind::BrokenPipe => ShellExit::Done.into(),
         Err(ShellError::Io(e)) => {
-            term::fail(e);
-            End::Failed.into()
+            term::eprint_error(e);
+            ShellExit::Failed.into()
         }
         Err(ShellError::Client(e)) => {
-            term::fail(e);
-            End::NoConnection.into()
+            term::eprint_error(e);
+            ShellExit::NoConnection.into()
         }
     }
 }
 
 /// Runs `-c` and `-f`, or the script on standard input.
-async fn batch(shell: &mut Shell, args: &SqlArgs) -> Result<End, ShellError> {
+async fn batch(shell: &mut Shell, args: &SqlArgs) -> Result<ShellExit, ShellError> {
     for command in &args.command {
         let ok = if command.trim_start().starts_with('\\') {
             shell.meta(command.trim()).await?
@@ -159,10 +159,10 @@ async fn batch(shell: &mut Shell, args: &SqlArgs) -> Result<End, ShellError> {
             shell.execute(command, &mut io::empty()).await?
         };
         if !ok && !shell.keep_going {
-            return Ok(End::Failed);
+            return Ok(ShellExit::Failed);
         }
     }
-    let mut end = End::Done;
+    let mut end = ShellExit::Done;
     for file in &args.file {
         shell.script = Some(file.display().to_string());
         shell.copy_lines = 0;
@@ -172,20 +172,20 @@ async fn batch(shell: &mut Shell, args: &SqlArgs) -> Result<End, ShellError> {
             match std::fs::File::open(file) {
                 Ok(opened) => script(shell, io::BufReader::new(opened)).await?,
                 Err(error) => {
-                    term::fail(format_args!("{}: {error}", file.display()));
-                    return Ok(End::Failed);
+                    term::eprint_error(format_args!("{}: {error}", file.display()));
+                    return Ok(ShellExit::Failed);
                 }
             }
         };
         if !ok {
-            end = End::ScriptFailed;
+            end = ShellExit::ScriptFailed;
             if !shell.keep_going {
                 return Ok(end);
             }
         }
     }
     if args.command.is_empty() && args.file.is_empty() && !script(shell, io::stdin().lock()).await? {
-        end = End::ScriptFailed;
+        end = ShellExit::ScriptFailed;
     }
     Ok(end)
 }
@@ -194,7 +194,7 @@ async fn batch(shell: &mut Shell, args: &SqlArgs) -> Result<End, ShellError> {
 /// in the script, up to `\.`.
 async fn script(shell: &mut Shell, input: impl BufRead) -> Result<bool, ShellError> {
     let mut input = text_file::reader(input).map_err(|error| shell.input_error(&error))?;
-    let (mut splitter, mut bytes, mut all_well) = (Splitter::default(), Vec::new(), true);
+    let (mut splitter, mut bytes, mut all_ok) = (Splitter::default(), Vec::new(), true);
     let mut lines_read = 0;
     loop {
         bytes.clear();
@@ -219,15 +219,15 @@ async fn script(shell: &mut Shell, input: impl BufRead) -> Result<bool, ShellErr
                 }
             };
             if shell.quit {
-                return Ok(all_well && ok);
+                return Ok(all_ok && ok);
             }
-            all_well &= ok;
+            all_ok &= ok;
             if !ok && !shell.keep_going {
                 return Ok(false);
             }
         }
         if ended {
-            return Ok(all_well);
+            return Ok(all_ok);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Prints results: aligned as in psql, or as CSV, JSON or unaligned text.
 //!
-//! Invariant: memory use is bounded. Aligned tables compute their column widths from the first [`MEASURED`] rows and
+//! Invariant: memory use is bounded. Aligned tables compute their column widths from the first [`WIDTH_SAMPLE_ROWS`] rows and
 //! stream the rest. The other formats stream from the first row.
 
 use std::io::{self, Write};
@@ -10,7 +10,7 @@ use unicode_width::UnicodeWidthStr;
 use atoll_cli::client::{Column, Row};
 
 /// Number of rows buffered to compute the column widths of an aligned table.
-const MEASURED: usize = 20_000;
+const WIDTH_SAMPLE_ROWS: usize = 20_000;
 
 /// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -42,7 +42,7 @@ pub struct Style {
 pub struct Printer<'a> {
     style: &'a Style,
     columns: Vec<Column>,
-    waiting: Vec<Vec<String>>,
+    buffered: Vec<Vec<String>>,
     widths: Option<Vec<usize>>,
     rows: u64,
 }
@@ -59,7 +59,7 @@ impl<'a> Printer<'a> {
             Format::Json => out.write_all(b"[")?,
             _ => {}
         }
-        Ok(Self { style, columns, waiting: Vec::new(), widths: None, rows: 0 })
+        Ok(Self { style, columns, buffered: Vec::new(), widths: None, rows: 0 })
     }
 
     /// Prints or buffers one row.
@@ -83,8 +83,8 @@ impl<'a> Printer<'a> {
             _ if self.style.expanded => self.expanded_row(&cells, out),
             _ if self.widths.is_some() => self.aligned_row(&cells, out),
             _ => {
-                self.waiting.push(cells);
-                if self.waiting.len() >= MEASURED { self.release(out) } else { Ok(()) }
+                self.buffered.push(cells);
+                if self.buffered.len() >= WIDTH_SAMPLE_ROWS { self.flush_buffered(out) } else { Ok(()) }
             }
         }
     }
@@ -93,7 +93,7 @@ impl<'a> Printer<'a> {
     pub fn end(mut self, out: &mut dyn Write) -> io::Result<()> {
         match self.style.format {
             Format::Json => return writeln!(out, "{}]", if self.rows > 0 { "\n" } else { "" }),
-            Format::Aligned if !self.style.expanded && self.widths.is_none() => self.release(out)?,
+            Format::Aligned if !self.style.expanded && self.widths.is_none() => self.flush_buffered(out)?,
             _ => {}
         }
         if self.style.tuples_only || self.style.format == Format::Csv {
@@ -108,11 +108,11 @@ impl<'a> Printer<'a> {
     }
 
     /// Computes the column widths, and prints the header and the buffered rows.
-    fn release(&mut self, out: &mut dyn Write) -> io::Result<()> {
+    fn flush_buffered(&mut self, out: &mut dyn Write) -> io::Result<()> {
         let mut widths: Vec<usize> = self.columns.iter().map(|c| c.name.width()).collect();
-        for cells in &self.waiting {
+        for cells in &self.buffered {
             for (width, cell) in widths.iter_mut().zip(cells) {
-                *width = cell.split('\n').map(|l| shown(l).width()).max().unwrap_or(0).max(*width);
+                *width = cell.split('\n').map(|l| escape_controls(l).width()).max().unwrap_or(0).max(*width);
             }
         }
         if !self.style.tuples_only {
@@ -127,7 +127,7 @@ impl<'a> Printer<'a> {
             writeln!(out, "{}", rules.join("+"))?;
         }
         self.widths = Some(widths);
-        for cells in std::mem::take(&mut self.waiting) {
+        for cells in std::mem::take(&mut self.buffered) {
             self.aligned_row(&cells, out)?;
         }
         Ok(())
@@ -140,7 +140,7 @@ impl<'a> Printer<'a> {
         for y in 0..height {
             let mut text = String::new();
             for (i, cell) in lines.iter().enumerate() {
-                let piece = shown(cell.get(y).copied().unwrap_or(""));
+                let piece = escape_controls(cell.get(y).copied().unwrap_or(""));
                 let more = y + 1 < cell.len();
                 let pad = " ".repeat(widths.get(i).copied().unwrap_or(0).saturating_sub(piece.width()));
                 text.push_str(if i > 0 { "| " } else { " " });
@@ -160,7 +160,8 @@ impl<'a> Printer<'a> {
 
     fn expanded_row(&self, cells: &[String], out: &mut dyn Write) -> io::Result<()> {
         let name = self.columns.iter().map(|c| c.name.width()).max().unwrap_or(0);
-        let value = cells.iter().flat_map(|c| c.split('\n')).map(|l| shown(l).width()).max().unwrap_or(0).min(100);
+        let value =
+            cells.iter().flat_map(|c| c.split('\n')).map(|l| escape_controls(l).width()).max().unwrap_or(0).min(100);
         if !self.style.tuples_only {
             let title = format!("-[ RECORD {} ]", self.rows);
             let rule = (name + 3 + value).saturating_sub(title.width());
@@ -171,7 +172,7 @@ impl<'a> Printer<'a> {
         for (column, cell) in self.columns.iter().zip(cells) {
             for (y, piece) in cell.split('\n').enumerate() {
                 let head = if y == 0 { column.name.as_str() } else { "" };
-                let line = format!("{head}{} | {}", " ".repeat(name - head.width()), shown(piece));
+                let line = format!("{head}{} | {}", " ".repeat(name - head.width()), escape_controls(piece));
                 writeln!(out, "{}", line.trim_end())?;
             }
         }
@@ -224,7 +225,7 @@ fn csv_line<'b>(out: &mut dyn Write, cells: impl Iterator<Item = &'b str>) -> io
 }
 
 /// Escapes the control characters in `line`, which would move a terminal's cursor.
-fn shown(line: &str) -> std::borrow::Cow<'_, str> {
+fn escape_controls(line: &str) -> std::borrow::Cow<'_, str> {
     if !line.contains(|c: char| c.is_control()) {
         return line.into();
     }

@@ -60,7 +60,7 @@ impl Shell {
     pub async fn execute(&mut self, sql: &str, copy: &mut dyn BufRead) -> Result<bool, ShellError> {
         let began = Instant::now();
         self.client.send(sql).await?;
-        let ok = self.answers(sql, copy).await?;
+        let ok = self.print_responses(sql, copy).await?;
         if self.timing {
             writeln!(self.out, "Time: {:.3} ms", began.elapsed().as_secs_f64() * 1e3)?;
         }
@@ -68,7 +68,7 @@ impl Shell {
         Ok(ok)
     }
 
-    async fn answers(&mut self, sql: &str, copy: &mut dyn BufRead) -> Result<bool, ShellError> {
+    async fn print_responses(&mut self, sql: &str, copy: &mut dyn BufRead) -> Result<bool, ShellError> {
         let style = self.style.clone();
         let (mut printer, mut ok): (Option<Printer<'_>>, bool) = (None, true);
         loop {
@@ -101,11 +101,11 @@ impl Shell {
                         printer.end(&mut self.out)?;
                     }
                     self.out.flush()?;
-                    self.complain(error.render(sql).trim_end());
+                    self.print_message(error.render(sql).trim_end());
                 }
                 Event::Notice(notice) => {
                     self.out.flush()?;
-                    self.complain(notice.render(sql).trim_end());
+                    self.print_message(notice.render(sql).trim_end());
                 }
                 Event::CopyIn => self.send_lines(copy).await?,
                 Event::CopyData(data) => self.out.write_all(&data)?,
@@ -140,10 +140,10 @@ impl Shell {
     }
 
     /// Prints an error or notice, prefixed with the script's name and line if a script is running.
-    pub fn complain(&self, text: &str) {
+    pub fn print_message(&self, text: &str) {
         match &self.script {
-            Some(script) => term::say(format_args!("{script}:{}: {text}", self.line)),
-            None => term::say(text),
+            Some(script) => term::eprint_line(format_args!("{script}:{}: {text}", self.line)),
+            None => term::eprint_line(text),
         }
     }
 }
@@ -157,7 +157,7 @@ pub async fn next_or_cancel(client: &mut Client) -> Result<Event, ClientError> {
             // If the handler cannot be installed, Ctrl-C terminates the process as usual.
             Ok(()) = tokio::signal::ctrl_c() => {
                 if let Some(token) = &token {
-                    term::say("Cancel request sent");
+                    term::eprint_line("Cancel request sent");
                     token.cancel().await?;
                 }
             }

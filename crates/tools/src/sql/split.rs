@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn semicolons_end_statements_only_in_the_open() {
+    fn semicolons_end_statements_only_at_top_level() {
         assert_eq!(split("SELECT 1; SELECT 2;"), ["1:SELECT 1;", "1:SELECT 2;"]);
         assert_eq!(split("SELECT ';', \";\" -- ;\n;"), ["1:SELECT ';', \";\" -- ;\n;"]);
         assert_eq!(split("SELECT E'\\';', 'a\\';"), ["1:SELECT E'\\';', 'a\\';"]);
@@ -202,14 +202,14 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_counted_and_the_rest_is_kept() {
+    fn counts_lines_and_keeps_unterminated_statement() {
         assert_eq!(split("\n\nSELECT\n1;\n\\dt\nSELECT 2"), ["3:SELECT\n1;", "5:\\dt", "6:SELECT 2"]);
         assert_eq!(split("-- a\rSELECT 1;\r-- b\rSELECT 2"), ["1:-- a\rSELECT 1;", "1:-- b\rSELECT 2"]);
         assert_eq!(split("-- nothing\n\n"), Vec::<String>::new());
     }
 
     #[test]
-    fn the_prompt_shows_what_is_open() {
+    fn prompt_shows_lexer_state() {
         for (text, c) in [("", '='), ("SELECT", '-'), ("SELECT 'a", '\''), ("f(", '('), ("$$ x", '$'), ("/* a", '*')] {
             let mut splitter = Splitter::default();
             splitter.push(text);

@@ -9,50 +9,50 @@ use std::fmt;
 
 /// The cause of a failed request.
 #[derive(Clone, Debug)]
-pub(super) enum Failure {
+pub(super) enum S3Failure {
     /// The store sent an error. The status may be 200.
     Response { status: StatusCode, code: Option<String>, message: Option<String> },
     /// There was no usable response.
     Transport(String),
 }
 
-impl Failure {
+impl S3Failure {
     /// Parses an error response.
-    pub(super) fn response(status: StatusCode, body: &str) -> Failure {
+    pub(super) fn response(status: StatusCode, body: &str) -> S3Failure {
         let element = |name: &str| {
             let (_, rest) = body.split_once(&format!("<{name}>"))?;
             rest.split_once('<').map(|(text, _)| text.to_owned())
         };
-        Failure::Response { status, code: element("Code"), message: element("Message") }
+        S3Failure::Response { status, code: element("Code"), message: element("Message") }
     }
 
-    pub(super) fn timeout() -> Failure {
-        Failure::Transport("the request timed out".to_owned())
+    pub(super) fn timeout() -> S3Failure {
+        S3Failure::Transport("the request timed out".to_owned())
     }
 
     /// Finds the failure among the sources of an error, or else describes its root cause.
-    pub(super) fn of(error: &(dyn std::error::Error + 'static)) -> Failure {
-        match (error.downcast_ref::<Failure>(), error.source()) {
+    pub(super) fn from_error(error: &(dyn std::error::Error + 'static)) -> S3Failure {
+        match (error.downcast_ref::<S3Failure>(), error.source()) {
             (Some(failure), _) => failure.clone(),
-            (None, Some(source)) => Failure::of(source),
-            (None, None) => Failure::Transport(error.to_string()),
+            (None, Some(source)) => S3Failure::from_error(source),
+            (None, None) => S3Failure::Transport(error.to_string()),
         }
     }
 
     pub(super) fn has_code(&self, expected: &str) -> bool {
-        matches!(self, Failure::Response { code: Some(code), .. } if code == expected)
+        matches!(self, S3Failure::Response { code: Some(code), .. } if code == expected)
     }
 
     /// True if the same request may succeed later.
     pub(super) fn is_transient(&self) -> bool {
-        let Failure::Response { status, .. } = self else { return true };
+        let S3Failure::Response { status, .. } = self else { return true };
         status.is_server_error()
             || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(status)
             || ["InternalError", "RequestTimeout", "ServiceUnavailable", "SlowDown"].iter().any(|c| self.has_code(c))
     }
 
     fn has_status(&self, expected: StatusCode) -> bool {
-        matches!(self, Failure::Response { status, .. } if *status == expected)
+        matches!(self, S3Failure::Response { status, .. } if *status == expected)
     }
 
     /// Converts the failure of an operation on an object to an error.
@@ -82,22 +82,22 @@ impl Failure {
     fn describe(self, kind: ErrorKind, site: &str) -> Error {
         let error = Error::new(kind, format!("request to object store \"{site}\" failed: {self}"));
         match self {
-            Failure::Response { message: Some(message), .. } => error.detail(message),
+            S3Failure::Response { message: Some(message), .. } => error.detail(message),
             _ => error,
         }
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for S3Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::Response { code: Some(text), .. } | Failure::Transport(text) => f.write_str(text),
-            Failure::Response { status, .. } => write!(f, "unexpected response with status {status}"),
+            S3Failure::Response { code: Some(text), .. } | S3Failure::Transport(text) => f.write_str(text),
+            S3Failure::Response { status, .. } => write!(f, "unexpected response with status {status}"),
         }
     }
 }
 
-impl std::error::Error for Failure {}
+impl std::error::Error for S3Failure {}
 
 /// Returns the error for an object that has fewer bytes than were requested.
 pub(super) fn too_short() -> Error {

@@ -11,7 +11,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, Site};
 use atoll_ports::objects::{ObjectBytes, ObjectEntry, ObjectStore};
 use bytes::{Bytes, BytesMut};
-use failure::Failure;
+use failure::S3Failure;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use hyper::{Method, Request};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsAuthorizer};
@@ -100,11 +100,15 @@ impl S3 {
     }
 
     fn error(&self, error: &object_store::Error) -> Error {
-        Failure::of(error).into_error(&self.site)
+        S3Failure::from_error(error).into_error(&self.site)
     }
 
-    async fn put(&self, path: &Path, bytes: Bytes) -> std::result::Result<(), Failure> {
-        self.objects.put_opts(path, bytes.into(), PutOptions::default()).await.map(drop).map_err(|e| Failure::of(&e))
+    async fn put(&self, path: &Path, bytes: Bytes) -> std::result::Result<(), S3Failure> {
+        self.objects
+            .put_opts(path, bytes.into(), PutOptions::default())
+            .await
+            .map(drop)
+            .map_err(|e| S3Failure::from_error(&e))
     }
 
     /// Uploads `first` and the remaining parts, and completes the upload.
@@ -124,21 +128,21 @@ impl S3 {
 
     /// Sends one `DeleteObject` request. The library only has `DeleteObjects`, which some stores do not implement, and
     /// which names objects by [`Path`].
-    async fn delete_once(&self, name: &str) -> std::result::Result<(), Failure> {
-        let credential = self.objects.credentials().get_credential().await.map_err(|e| Failure::of(&e))?;
+    async fn delete_once(&self, name: &str) -> std::result::Result<(), S3Failure> {
+        let credential = self.objects.credentials().get_credential().await.map_err(|e| S3Failure::from_error(&e))?;
         let request = Request::builder().method(Method::DELETE).uri(self.options.object_url(name));
-        let mut request = request.body(HttpRequestBody::empty()).map_err(|e| Failure::of(&e))?;
+        let mut request = request.body(HttpRequestBody::empty()).map_err(|e| S3Failure::from_error(&e))?;
         AwsAuthorizer::new(&credential, "s3", &self.options.region).authorize(&mut request, None);
-        self.transport.call(request).await.map(drop).map_err(|e| Failure::of(&e))
+        self.transport.call(request).await.map(drop).map_err(|e| S3Failure::from_error(&e))
     }
 
     async fn list_page(&self, page: PaginatedListOptions) -> object_store::Result<PaginatedListResult> {
         self.bucket.list_paginated(Some(self.options.prefix.as_str()), page).await
     }
 
-    async fn check_access(&self) -> std::result::Result<(), Failure> {
+    async fn check_access(&self) -> std::result::Result<(), S3Failure> {
         let page = PaginatedListOptions { max_keys: Some(1), ..PaginatedListOptions::default() };
-        match self.list_page(page).await.map_err(|e| Failure::of(&e)) {
+        match self.list_page(page).await.map_err(|e| S3Failure::from_error(&e)) {
             // Blobs work without the permission to list; only the removal of orphaned objects needs it.
             Err(failure) if failure.has_code("AccessDenied") => {
                 self.put(&Path::from(PROBE_OBJECT), Bytes::new()).await?;
@@ -155,7 +159,7 @@ impl S3 {
 impl ObjectStore for S3 {
     async fn check(&self) -> Result<()> {
         let checked = timeout(self.options.timeout, self.check_access()).await;
-        checked.unwrap_or_else(|_| Err(Failure::timeout())).map_err(|failure| failure.into_check_error(&self.site))
+        checked.unwrap_or_else(|_| Err(S3Failure::timeout())).map_err(|failure| failure.into_check_error(&self.site))
     }
 
     async fn write(&self, name: &str, bytes: ObjectBytes) -> Result<()> {
@@ -265,7 +269,7 @@ struct Download {
 impl Download {
     async fn advance(mut self) -> Result<Option<(Bytes, Download)>> {
         let Ok(next) = timeout(self.client.options.timeout, self.chunks.next()).await else {
-            return Err(Failure::timeout().into_error(&self.client.site));
+            return Err(S3Failure::timeout().into_error(&self.client.site));
         };
         match next.transpose().map_err(|e| self.client.error(&e))? {
             Some(chunk) => {

@@ -44,8 +44,8 @@ impl Options {
     pub(super) fn parse(site: &Site) -> Result<Options> {
         let option = |name: &str| site.options.get(name).map(String::as_str);
         // Values are not shown, because they may contain secrets.
-        let invalid = |name: &str, why: &str| {
-            let message = format!("invalid value for option \"{name}\" of site \"{}\": {why}", site.name);
+        let invalid = |name: &str, reason: &str| {
+            let message = format!("invalid value for option \"{name}\" of site \"{}\": {reason}", site.name);
             Error::new(ErrorKind::InvalidParameterValue, message)
         };
         for name in ["access_key", "session_token", "region"] {
@@ -54,7 +54,7 @@ impl Options {
             }
         }
 
-        let url = http_url(option("url").unwrap_or_default()).map_err(|why| invalid("url", &why))?;
+        let url = http_url(option("url").unwrap_or_default()).map_err(|reason| invalid("url", &reason))?;
         let has_path = !url.path().trim_end_matches('/').is_empty();
         let is_virtual_host = match option("url_style") {
             None => url.domain().is_some_and(|host| host.contains(".s3.") || host.contains(".s3-")),
@@ -85,7 +85,7 @@ impl Options {
 
         let credentials = match option("metadata_endpoint") {
             Some(endpoint) => {
-                let endpoint = http_url(endpoint).map_err(|why| invalid("metadata_endpoint", &why))?;
+                let endpoint = http_url(endpoint).map_err(|reason| invalid("metadata_endpoint", &reason))?;
                 Credentials::Instance { metadata_endpoint: without_extras(&endpoint).trim_end_matches('/').to_owned() }
             }
             None => Credentials::Keys {
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bucket_is_in_the_path_or_in_the_host() -> Result<()> {
+    fn accepts_bucket_in_path_or_host() -> Result<()> {
         for (url, expected) in [
             ("http://user:password@127.0.0.1:9000/some/films/?a=b#c", "http://127.0.0.1:9000/some/films/p/name"),
             ("https://films.s3.region.test", "https://films.s3.region.test/p/name"),
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn every_prefix_is_kept_as_it_is() -> Result<()> {
+    fn preserves_prefix_exactly() -> Result<()> {
         for (prefix, path) in [("", "/name"), ("a/", "a//name"), ("/a", "/a/name"), ("ä b+%", "%C3%A4%20b%2B%25/name")]
         {
             assert_eq!(parse(&[("prefix", prefix)])?.object_url("name"), format!("https://store.test/films/{path}"));

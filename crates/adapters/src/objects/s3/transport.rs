@@ -2,9 +2,9 @@
 //!
 //! Invariants: a request goes only to the host that the site's options name, never to a proxy from the environment or
 //! to the target of a redirect. Every response but an object's bytes is read here, within a size limit. Every error
-//! response becomes a [`Failure`], even if its status is 200.
+//! response becomes a [`S3Failure`], even if its status is 200.
 
-use super::failure::Failure;
+use super::failure::S3Failure;
 use crate::http::tls_config;
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
@@ -92,7 +92,7 @@ impl HttpService for Transport {
         let (head, body) = response.into_parts();
         let mut text = self.read_text(body).await?;
         if !status.is_success() || text.contains("<Error>") {
-            let failure = Failure::response(status, &text);
+            let failure = S3Failure::response(status, &text);
             // The library retries after an error of kind `Request`, but never after `Unknown`.
             let kind = if failure.is_transient() { HttpErrorKind::Request } else { HttpErrorKind::Unknown };
             return Err(HttpError::new(kind, failure));
@@ -143,9 +143,9 @@ pub(super) fn listed_key(location: &Path) -> String {
 }
 
 fn timed_out() -> HttpError {
-    HttpError::new(HttpErrorKind::Timeout, Failure::timeout())
+    HttpError::new(HttpErrorKind::Timeout, S3Failure::timeout())
 }
 
-fn unusable(why: &str) -> HttpError {
-    HttpError::new(HttpErrorKind::Decode, Failure::Transport(why.to_owned()))
+fn unusable(reason: &str) -> HttpError {
+    HttpError::new(HttpErrorKind::Decode, S3Failure::Transport(reason.to_owned()))
 }

@@ -5,16 +5,18 @@
 
 use super::EmbeddedEngine;
 use atoll_macros::dyn_async;
-use atoll_model::leaderless::{Asked, Clock, Forget, Head, Piece, RequestRecord, Standing};
+use atoll_model::leaderless::{
+    Clock, GcBounds, ReplicaProgress, RequestRecord, TransferChunk, TransferHeader, TransferRequest,
+};
 use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, SiteId};
-use atoll_ports::leaderless::{LeaderlessStore, Losses, Pieces};
+use atoll_ports::leaderless::{LeaderlessStore, LostUpdateIter, TransferChunks};
 use atoll_ports::site::Replica;
-use atoll_storage::rows::LeaderlessCopy;
+use atoll_storage::rows::LeaderlessReplica;
 use atoll_storage::{Space, Store, TxnOptions};
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
-/// The key of [`LeaderlessCopy::stale_mark`] in the node metadata.
+/// The key of [`LeaderlessReplica::stale_mark`] in the node metadata.
 const STALE_MARK: &[u8] = b"leaderless-stale-mark";
 
 /// Returns the stored stale mark, or 0 if there is none.
@@ -46,15 +48,15 @@ impl EmbeddedEngine {
 
     /// Returns the replica if it is leaderless and might be stale. The check happens here because transactions on other
     /// nodes cannot detect staleness in time.
-    pub(super) fn suspect_copy(&self, at: &Replica) -> Result<Option<LeaderlessCopy>> {
-        let is_suspect = at.table.leaderless().is_some() && self.stale_mark.load(Ordering::Acquire) != 0;
-        is_suspect.then(|| self.copy(at)).transpose()
+    pub(super) fn possibly_stale_replica(&self, at: &Replica) -> Result<Option<LeaderlessReplica>> {
+        let may_be_stale = at.table.leaderless().is_some() && self.stale_mark.load(Ordering::Acquire) != 0;
+        may_be_stale.then(|| self.leaderless_replica(at)).transpose()
     }
 
-    pub(super) fn copy(&self, at: &Replica) -> Result<LeaderlessCopy> {
+    pub(super) fn leaderless_replica(&self, at: &Replica) -> Result<LeaderlessReplica> {
         let (space, codec) = (self.space(at.site)?, self.codec(&at.table)?);
         let (store, stale_mark) = (self.store.clone(), self.stale_mark.load(Ordering::Acquire));
-        Ok(LeaderlessCopy { store, space, codec, site: at.site, fragment: at.fragment.0, stale_mark })
+        Ok(LeaderlessReplica { store, space, codec, site: at.site, fragment: at.fragment.0, stale_mark })
     }
 }
 
@@ -64,76 +66,85 @@ impl LeaderlessStore for EmbeddedEngine {
         Ok(self.store.fragment_version(&*self.space(at.site)?, at.fragment.0))
     }
 
-    fn standing(&self, at: &Replica) -> Result<(Standing, u64)> {
-        self.copy(at)?.standing()
+    fn progress(&self, at: &Replica) -> Result<(ReplicaProgress, u64)> {
+        self.leaderless_replica(at)?.replica_state()
     }
 
-    fn has_lost(&self, at: &Replica, theirs: &Clock) -> Result<bool> {
-        self.copy(at)?.has_lost(theirs)
+    fn has_lost(&self, at: &Replica, peer_clock: &Clock) -> Result<bool> {
+        self.leaderless_replica(at)?.has_lost_commits(peer_clock)
     }
 
-    fn send(&self, at: &Replica, asked: &Asked) -> Result<Option<(Head, Pieces)>> {
-        Ok(self.copy(at)?.send(asked)?.map(|(head, transfer)| (head, Box::new(transfer) as Pieces)))
+    fn send(&self, at: &Replica, request: &TransferRequest) -> Result<Option<(TransferHeader, TransferChunks)>> {
+        Ok(self
+            .leaderless_replica(at)?
+            .send(request)?
+            .map(|(head, transfer)| (head, Box::new(transfer) as TransferChunks)))
     }
 
-    async fn merge(&self, at: &Replica, asked: &Asked, head: &Head, piece: Piece) -> Result<()> {
-        self.copy(at)?.merge(asked, head, piece).await
+    async fn merge(
+        &self,
+        at: &Replica,
+        request: &TransferRequest,
+        head: &TransferHeader,
+        piece: TransferChunk,
+    ) -> Result<()> {
+        self.leaderless_replica(at)?.merge(request, head, piece).await
     }
 
-    async fn forget(&self, at: &Replica, forget: &Forget) -> Result<bool> {
-        self.copy(at)?.forget(forget).await
+    async fn collect_garbage(&self, at: &Replica, forget: &GcBounds) -> Result<bool> {
+        self.leaderless_replica(at)?.collect_garbage(forget).await
     }
 
-    async fn void(&self, at: &Replica) -> Result<()> {
-        self.copy(at)?.void().await
+    async fn mark_void(&self, at: &Replica) -> Result<()> {
+        self.leaderless_replica(at)?.mark_void().await
     }
 
     async fn clear(&self, at: &Replica, source: &Clock) -> Result<()> {
-        self.copy(at)?.clear(source).await
+        self.leaderless_replica(at)?.clear(source).await
     }
 
     async fn discard(&self, at: &Replica) -> Result<()> {
-        self.copy(at)?.discard().await
+        self.leaderless_replica(at)?.discard().await
     }
 
     async fn register_base_rows(&self, at: &Replica) -> Result<bool> {
-        self.copy(at)?.register_base_rows().await
+        self.leaderless_replica(at)?.register_base_rows().await
     }
 
-    fn can_resume(&self, at: &Replica, source: &Standing) -> Result<bool> {
-        self.copy(at)?.can_resume(source)
+    fn can_resume(&self, at: &Replica, source: &ReplicaProgress) -> Result<bool> {
+        self.leaderless_replica(at)?.can_resume(source)
     }
 
-    async fn trust(&self, at: &Replica) -> Result<()> {
-        self.copy(at)?.trust().await
+    async fn mark_valid(&self, at: &Replica) -> Result<()> {
+        self.leaderless_replica(at)?.mark_trusted().await
     }
 
-    fn send_stale(&self, at: &Replica) -> Result<(Head, Pieces)> {
-        self.copy(at)?.send_stale().map(|(head, transfer)| (head, Box::new(transfer) as Pieces))
+    fn send_stale(&self, at: &Replica) -> Result<(TransferHeader, TransferChunks)> {
+        self.leaderless_replica(at)?.send_stale().map(|(head, transfer)| (head, Box::new(transfer) as TransferChunks))
     }
 
     async fn accept_loss(&self, at: &Replica) -> Result<()> {
-        self.copy(at)?.accept_loss().await
+        self.leaderless_replica(at)?.accept_loss().await
     }
 
     fn requests(&self, at: &Replica, after: &[u8]) -> Result<Vec<RequestRecord>> {
-        self.copy(at)?.requests(after)
+        self.leaderless_replica(at)?.requests(after)
     }
 
     async fn inherit_requests(&self, at: &Replica, records: &[RequestRecord]) -> Result<()> {
-        self.copy(at)?.inherit_requests(records).await
+        self.leaderless_replica(at)?.inherit_requests(records).await
     }
 
     fn tombstones(&self, at: &Replica) -> Result<u64> {
-        self.copy(at)?.tombstones()
+        self.leaderless_replica(at)?.count_tombstones()
     }
 
-    fn losses(&self, at: &Replica) -> Result<Losses> {
-        Ok(Box::new(self.copy(at)?.losses()))
+    fn losses(&self, at: &Replica) -> Result<LostUpdateIter> {
+        Ok(Box::new(self.leaderless_replica(at)?.lost_updates()))
     }
 
     async fn expire(&self, site: SiteId, tables: &[RelationId], shared: &HashMap<FragmentId, u64>) -> Result<()> {
         let (exists, shared) = (|table| tables.contains(&table), |fragment| shared.get(&fragment).copied());
-        LeaderlessCopy::expire(&self.store, &self.space(site)?, &exists, &shared).await
+        LeaderlessReplica::expire(&self.store, &self.space(site)?, &exists, &shared).await
     }
 }

@@ -9,30 +9,30 @@
 //! `ReadCommitted` starts as a *read* transaction with a consistent snapshot that each statement renews. One Atoll
 //! statement can be several server statements, and this gives them all the same snapshot. At the first lock or write,
 //! the branch switches permanently to a *write* transaction: an XA transaction at READ COMMITTED, in which each server
-//! statement has its own snapshot. [`Seen`] then tracks what the Atoll statement has read.
+//! statement has its own snapshot. [`ReadSet`] then tracks what the Atoll statement has read.
 //!
 //! Invariants: a read transaction never locks or writes, so it can be abandoned at any time or left to unfinished
 //! scans. A savepoint reaches the server no later than the next statement, so a rollback to it is always possible. A
 //! scan does not see writes made after it started.
 
-use super::beginning::SNAPSHOT;
+use super::begin::BEGIN_SNAPSHOT;
 use super::define::{self, Leftovers};
 use super::layout::{Layout, literal};
-use super::link::{Kind, Link};
+use super::link::{Link, TransactionKind};
 use super::query::Statement;
-use super::seen::Seen;
-use super::site::Shared;
-use super::{adopt, answer, digest, lock, scan, write};
-use crate::site::branch::{Phase, State, lost_commit, may_write};
-use crate::site::locks::Claims;
+use super::read_set::ReadSet;
+use super::site::SharedSite;
+use super::{adopt, digest, lock, results, scan, write};
+use crate::site::branch::{Phase, State, check_writable, lost_commit};
+use crate::site::locks::ValueLocks;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Belonging, Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PreparedName,
-    Replica, RowChange, ScanRequest,
+    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck,
+    PreparedName, Replica, RowChange, ScanRequest,
 };
 use parking_lot::Mutex;
 use std::collections::HashSet;
@@ -42,32 +42,32 @@ use std::sync::{Arc, Weak};
 #[derive(Default)]
 struct Reads {
     /// True if the transaction has taken its snapshot.
-    viewed: bool,
+    has_snapshot: bool,
 }
 
 /// The strategy by which a scan fetches rows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Reading {
+pub(super) enum ScanMode {
     /// Fetches pages, which all see the same snapshot.
-    Portions,
+    Paged,
     /// Fetches pages, but must read all remaining rows before the next write.
-    PortionsBeforeWrites,
+    PagedUntilWrite,
     /// Fetches everything in one statement, because the next statement would see another snapshot. The rows are
-    /// recorded in [`Seen`].
-    AtOnce,
+    /// recorded in [`ReadSet`].
+    SingleStatement,
 }
 
 /// The state of a branch, shared with its scans.
-pub(super) struct Inner {
-    pub(super) site: Arc<Shared>,
+pub(super) struct BranchInner {
+    pub(super) site: Arc<SharedSite>,
     pub(super) options: BranchOptions,
     state: Mutex<State<Link, Reads>>,
     /// Held while a server transaction is started or ended, so that the branch has only one.
-    turn: tokio::sync::Mutex<()>,
+    transaction_lock: tokio::sync::Mutex<()>,
     /// The value locks held.
-    pub(super) claims: Claims,
+    pub(super) value_locks: ValueLocks,
     /// The rows that the current statement has read, under `ReadCommitted`.
-    pub(super) seen: Mutex<Seen>,
+    pub(super) seen: Mutex<ReadSet>,
     /// Scans that must finish before the next write.
     scans: Mutex<Vec<Weak<scan::Cursor>>>,
     /// Objects to drop after commit or rollback.
@@ -77,17 +77,17 @@ pub(super) struct Inner {
 }
 
 /// The owning handle of a branch. Dropping it rolls the transaction back.
-pub(super) struct MysqlBranch(Arc<Inner>);
+pub(super) struct MysqlBranch(Arc<BranchInner>);
 
 impl MysqlBranch {
-    pub(super) fn new(site: Arc<Shared>, options: BranchOptions) -> Self {
+    pub(super) fn new(site: Arc<SharedSite>, options: BranchOptions) -> Self {
         let state = State::new(site.clock());
-        MysqlBranch(Arc::new(Inner {
+        MysqlBranch(Arc::new(BranchInner {
             site,
             options,
             state: Mutex::new(state),
-            turn: tokio::sync::Mutex::default(),
-            claims: Claims::default(),
+            transaction_lock: tokio::sync::Mutex::default(),
+            value_locks: ValueLocks::default(),
             seen: Mutex::default(),
             scans: Mutex::default(),
             leftovers: Mutex::default(),
@@ -102,92 +102,92 @@ impl Drop for MysqlBranch {
     }
 }
 
-impl Inner {
+impl BranchInner {
     /// Returns the transaction in which to read these replicas, and the scan strategy to use.
-    pub(super) async fn reader(&self, layouts: &[&Layout]) -> Result<(Arc<Link>, Reading)> {
-        let _turn = self.turn.lock().await;
+    pub(super) async fn reader(&self, layouts: &[&Layout]) -> Result<(Arc<Link>, ScanMode)> {
+        let _guard = self.transaction_lock.lock().await;
         self.state.lock().check()?;
         let phase = self.state.lock().phase;
         if self.options.isolation != Isolation::ReadCommitted {
-            let link = self.writing().await?;
-            self.state.lock().reads.viewed = true;
+            let link = self.main_transaction().await?;
+            self.state.lock().reads.has_snapshot = true;
             layouts.iter().for_each(|layout| self.touch(layout));
-            let reading = if self.options.read_only { Reading::Portions } else { Reading::PortionsBeforeWrites };
+            let reading = if self.options.read_only { ScanMode::Paged } else { ScanMode::PagedUntilWrite };
             return Ok((link, reading));
         }
         if phase == Phase::Writing {
-            let reading = if self.options.read_only { Reading::Portions } else { Reading::AtOnce };
+            let reading = if self.options.read_only { ScanMode::Paged } else { ScanMode::SingleStatement };
             layouts.iter().for_each(|layout| self.touch(layout));
-            return Ok((self.writing().await?, reading));
+            return Ok((self.main_transaction().await?, reading));
         }
-        Ok((self.reading().await?, Reading::Portions))
+        Ok((self.read_transaction().await?, ScanMode::Paged))
     }
 
     /// Returns the transaction in which to lock and write.
     pub(super) async fn writer(&self) -> Result<Arc<Link>> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.transaction_lock.lock().await;
         self.state.lock().check()?;
-        self.site.ensure().await?;
+        self.site.ensure_system_tables().await?;
         self.state.lock().locked = true;
-        self.writing().await
+        self.main_transaction().await
     }
 
     async fn take_snapshot(&self) -> Result<()> {
-        let turn = self.turn.lock().await;
+        let guard = self.transaction_lock.lock().await;
         self.state.lock().check()?;
         let phase = self.state.lock().phase;
         let link = match self.options.isolation {
             Isolation::ReadCommitted if phase == Phase::Writing && !self.options.read_only => return Ok(()),
-            Isolation::ReadCommitted if phase != Phase::Writing => self.reading().await?,
-            _ => self.writing().await?,
+            Isolation::ReadCommitted if phase != Phase::Writing => self.read_transaction().await?,
+            _ => self.main_transaction().await?,
         };
-        self.state.lock().reads.viewed = true;
-        drop(turn);
-        if link.kind == Kind::Reading {
-            return self.noting_failure(link.flush().await);
+        self.state.lock().reads.has_snapshot = true;
+        drop(guard);
+        if link.kind == TransactionKind::ReadOnly {
+            return self.record_failure(link.flush().await);
         }
         // An XA transaction takes its snapshot at its first read.
-        self.site.ensure().await?;
+        self.site.ensure_system_tables().await?;
         let sql = format!("SELECT 1 FROM {} LIMIT 1", self.site.system.locks);
-        self.noting_failure(link.text(&sql).await).map(|_| ())
+        self.record_failure(link.query_text(&sql).await).map(|_| ())
     }
 
-    async fn reading(&self) -> Result<Arc<Link>> {
-        let (link, stale) = self.state.lock().take_reading();
+    async fn read_transaction(&self) -> Result<Arc<Link>> {
+        let (link, stale) = self.state.lock().take_read_link();
         let link = match link {
             Some(link) if !stale => link,
             // Reuse the connection only if no scan of an earlier statement still needs its snapshot.
             Some(link) if Arc::strong_count(&link) == 1 => {
-                link.queue(&format!("COMMIT; {SNAPSHOT}"));
+                link.queue(&format!("COMMIT; {BEGIN_SNAPSHOT}"));
                 link
             }
-            _ => self.link(Kind::Reading, SNAPSHOT).await?,
+            _ => self.link(TransactionKind::ReadOnly, BEGIN_SNAPSHOT).await?,
         };
-        self.state.lock().read_in(link)
+        self.state.lock().set_read_link(link)
     }
 
-    async fn link(&self, kind: Kind, begin: &str) -> Result<Arc<Link>> {
+    async fn link(&self, kind: TransactionKind, begin: &str) -> Result<Arc<Link>> {
         let lease = self.site.pool.get().await?;
         Ok(Arc::new(Link::begin(lease, self.site.name.clone(), self.site.control.clone(), kind, begin)))
     }
 
-    async fn writing(&self) -> Result<Arc<Link>> {
-        let begun = self.state.lock().writing().cloned();
+    async fn main_transaction(&self) -> Result<Arc<Link>> {
+        let begun = self.state.lock().write_link().cloned();
         let link = match begun {
             Some(link) => link,
             None => {
-                let link = self.begin_writing().await?;
-                self.state.lock().write_in(link)?
+                let link = self.begin_main_transaction().await?;
+                self.state.lock().set_write_link(link)?
             }
         };
-        let commands = self.state.lock().outstanding();
+        let commands = self.state.lock().take_savepoint_commands();
         if let Some(commands) = commands {
             link.queue(&commands);
         }
         Ok(link)
     }
 
-    async fn begin_writing(&self) -> Result<Arc<Link>> {
+    async fn begin_main_transaction(&self) -> Result<Arc<Link>> {
         let (reading, stale) = {
             let mut state = self.state.lock();
             (state.link.take(), state.stale)
@@ -195,15 +195,15 @@ impl Inner {
         if let Some(reading) = reading.filter(|_| !stale) {
             // Keep the read transaction's snapshot, which shows what the statement has read. Without a second
             // connection, that information is lost.
-            let spare = self.site.pool.spare().await;
+            let spare = self.site.pool.try_get().await;
             self.seen.lock().keep_view(spare.is_some().then(|| reading.clone()));
             if let Some(lease) = spare {
-                let (kind, begin) = self.beginning();
+                let (kind, begin) = self.begin_command();
                 let control = self.site.control.clone();
                 return Ok(Arc::new(Link::begin(lease, self.site.name.clone(), control, kind, &begin)));
             }
         }
-        let (kind, begin) = self.beginning();
+        let (kind, begin) = self.begin_command();
         self.link(kind, &begin).await
     }
 
@@ -220,13 +220,13 @@ impl Inner {
 
     /// Marks the read transaction as stale and discards the record of its reads.
     pub(super) fn forget_reads(&self) {
-        *self.seen.lock() = Seen::default();
+        *self.seen.lock() = ReadSet::default();
         self.state.lock().stale = true;
     }
 
     /// Records a failure, after which only a rollback is allowed. `InFailedTransaction` is replaced by the branch's
     /// first error.
-    pub(super) fn noting_failure<T>(&self, outcome: Result<T>) -> Result<T> {
+    pub(super) fn record_failure<T>(&self, outcome: Result<T>) -> Result<T> {
         outcome.map_err(|error| self.state.lock().fail(error))
     }
 
@@ -236,8 +236,8 @@ impl Inner {
     }
 
     /// Returns true if the transaction has taken a snapshot that lasts until it ends.
-    pub(super) fn has_viewed(&self) -> bool {
-        self.state.lock().reads.viewed && self.options.isolation != Isolation::ReadCommitted
+    pub(super) fn has_transaction_snapshot(&self) -> bool {
+        self.state.lock().reads.has_snapshot && self.options.isolation != Isolation::ReadCommitted
     }
 
     /// Registers a scan that must not see later writes.
@@ -249,8 +249,8 @@ impl Inner {
 
     /// Prepares for a write: checks that writing is allowed, finishes open scans, and marks the branch as having
     /// written.
-    pub(super) async fn writes(&self, table: &Table) -> Result<()> {
-        may_write(&self.options, table)?;
+    pub(super) async fn prepare_write(&self, table: &Table) -> Result<()> {
+        check_writable(&self.options, table)?;
         let scans = std::mem::take(&mut *self.scans.lock());
         for scan in scans.iter().filter_map(Weak::upgrade) {
             scan.read_to_the_end().await?;
@@ -262,37 +262,37 @@ impl Inner {
     /// Rolls back the transaction unless it has already ended.
     fn end(&self) {
         let link = self.state.lock().end();
-        self.seen.lock().undone();
+        self.seen.lock().invalidate();
         if let Some(link) = link {
-            link.rollback_among(&self.site.rollbacks);
+            link.rollback_tracked(&self.site.rollbacks);
             let leftovers = std::mem::take(&mut *self.leftovers.lock());
-            leftovers.undo_soon(&self.site, link);
+            leftovers.spawn_drop_after_rollback(&self.site, link);
         }
     }
 
     /// Ends the branch and returns its transaction for committing or preparing. Returns `None` if there is nothing to
     /// commit. If `always` is true, a write transaction is returned even if it has not written.
-    async fn last(&self, always: bool) -> Result<Option<Arc<Link>>> {
-        let _turn = self.turn.lock().await;
+    async fn take_for_commit(&self, always: bool) -> Result<Option<Arc<Link>>> {
+        let _guard = self.transaction_lock.lock().await;
         let mut state = self.state.lock();
         let outcome = state.check();
         let link = state.end();
-        self.seen.lock().undone();
+        self.seen.lock().invalidate();
         if let Err(error) = outcome {
             if let Some(link) = link {
-                link.rollback_among(&self.site.rollbacks);
+                link.rollback_tracked(&self.site.rollbacks);
             }
             return Err(error);
         }
         let Some(link) = link else { return Ok(None) };
-        let has_something = state.phase == Phase::Writing && !self.options.read_only && (always || state.wrote);
-        if !has_something {
+        let needs_commit = state.phase == Phase::Writing && !self.options.read_only && (always || state.wrote);
+        if !needs_commit {
             // Nothing was written, so a rollback suffices to release the snapshot and locks.
-            link.rollback_among(&self.site.rollbacks);
+            link.rollback_tracked(&self.site.rollbacks);
             return Ok(None);
         }
         // Pending savepoints no longer matter, but a pending rollback to one must be sent.
-        let commands = state.outstanding();
+        let commands = state.take_savepoint_commands();
         drop(state);
         if let Some(commands) = commands {
             link.queue(&commands);
@@ -302,7 +302,7 @@ impl Inner {
 
     /// Runs `XA END` followed by the commands that `commands` builds from the XID. Returns the XID.
     async fn end_with(&self, link: &Arc<Link>, commands: impl Fn(&str) -> String) -> Result<String> {
-        let Kind::Xa(xid) = &link.kind else {
+        let TransactionKind::Xa(xid) = &link.kind else {
             return Err(Error::internal("cannot commit or prepare a transaction that is not an XA transaction"));
         };
         let outcome = link.execute(&format!("XA END '{xid}'; {}", commands(xid))).await;
@@ -311,7 +311,7 @@ impl Inner {
             // If the connection was lost, the transaction may have committed, so its DDL must not be undone.
             if error.kind() != ErrorKind::SiteUnavailable {
                 let leftovers = std::mem::take(&mut *self.leftovers.lock());
-                leftovers.undo_soon(&self.site, link.clone());
+                leftovers.spawn_drop_after_rollback(&self.site, link.clone());
             }
         }
         outcome.map(|()| xid.clone())
@@ -332,13 +332,13 @@ impl Branch for MysqlBranch {
         state.stale = true;
         state.snapshot = self.0.site.clock();
         drop(state);
-        *self.0.seen.lock() = Seen::default();
+        *self.0.seen.lock() = ReadSet::default();
     }
 
     async fn take_snapshot(&self) -> Result<()> {
         let inner = self.0.clone();
         // Run to completion even if the caller drops the future, which it may do if it no longer needs to read.
-        scan::undisturbed(async move { inner.take_snapshot().await }).await
+        scan::run_to_completion(async move { inner.take_snapshot().await }).await
     }
 
     async fn get(&self, at: &Replica, key: &[Value]) -> Result<Option<Row>> {
@@ -351,7 +351,7 @@ impl Branch for MysqlBranch {
 
     fn query(&self, query: SiteQuery) -> Result<BatchStream> {
         let statement = Statement::new(&query, |replica| self.0.site.layout(replica))?;
-        Ok(answer::answer(self.0.clone(), statement))
+        Ok(results::stream_query(self.0.clone(), statement))
     }
 
     async fn lock(&self, at: &Replica, keys: &[Vec<Value>], mode: LockMode, wait: LockWait) -> Result<Vec<LockedRow>> {
@@ -380,12 +380,12 @@ impl Branch for MysqlBranch {
         define::define(&self.0, &*self.0.site.layout(at)?, before).await
     }
 
-    async fn misplaced(&self, at: &Replica) -> Result<Belonging> {
+    async fn misplaced(&self, at: &Replica) -> Result<PlacementCheck> {
         adopt::misplaced(&self.0, &*self.0.site.layout(at)?).await
     }
 
-    async fn own_digest(&self, at: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
-        digest::of_range(&self.0, &*self.0.site.layout(at)?, range).await
+    async fn native_digest(&self, at: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
+        digest::range_digest(&self.0, &*self.0.site.layout(at)?, range).await
     }
 
     async fn drift(&self, at: &Replica) -> Result<Vec<Drift>> {
@@ -401,7 +401,7 @@ impl Branch for MysqlBranch {
     }
 
     fn lock_owner(&self) -> u64 {
-        self.0.state.lock().writing().map_or(0, |link| link.id.into())
+        self.0.state.lock().write_link().map_or(0, |link| link.id.into())
     }
 
     fn blocked_by(&self) -> Vec<u64> {
@@ -416,8 +416,8 @@ impl Branch for MysqlBranch {
         if self.0.state.lock().rollback_to(savepoint).is_none() {
             return;
         }
-        self.0.seen.lock().undone();
-        self.0.claims.forget();
+        self.0.seen.lock().invalidate();
+        self.0.value_locks.clear_index_locks();
     }
 
     fn has_writes(&self) -> bool {
@@ -430,12 +430,12 @@ impl Branch for MysqlBranch {
 
     async fn commit(&self) -> Result<Timestamp> {
         let inner = &self.0;
-        let Some(link) = inner.last(false).await? else { return Ok(inner.site.clock()) };
+        let Some(link) = inner.take_for_commit(false).await? else { return Ok(inner.site.clock()) };
         match inner.end_with(&link, |xid| format!("XA COMMIT '{xid}' ONE PHASE")).await {
             Ok(_) => {
-                link.ended();
+                link.mark_ended();
                 let leftovers = std::mem::take(&mut *inner.leftovers.lock());
-                leftovers.clear(&inner.site).await;
+                leftovers.drop_after_commit(&inner.site).await;
                 Ok(inner.site.clock())
             }
             Err(error) if error.kind() == ErrorKind::SiteUnavailable => Err(lost_commit(&inner.site.name)),
@@ -446,8 +446,8 @@ impl Branch for MysqlBranch {
     async fn prepare(&self, name: &PreparedName) -> Result<()> {
         let inner = &self.0;
         // Prepare even if the branch has only locked or read, because its locks must be held until the end.
-        let Some(link) = inner.last(true).await? else { return Ok(()) };
-        let Kind::Xa(xid) = &link.kind else {
+        let Some(link) = inner.take_for_commit(true).await? else { return Ok(()) };
+        let TransactionKind::Xa(xid) = &link.kind else {
             return Err(Error::internal("cannot prepare a transaction that is not an XA transaction"));
         };
         // Use a short lock timeout. A second transaction with the same name is an error and should not wait.
@@ -460,10 +460,10 @@ impl Branch for MysqlBranch {
             literal(xid),
             link.id
         );
-        inner.site.ensure().await?;
+        inner.site.ensure_system_tables().await?;
         if let Err(error) = link.execute(&entry).await {
             link.rollback();
-            std::mem::take(&mut *inner.leftovers.lock()).undo_soon(&inner.site, link);
+            std::mem::take(&mut *inner.leftovers.lock()).spawn_drop_after_rollback(&inner.site, link);
             return Err(match error.kind() {
                 ErrorKind::LockTimeout => Error::new(
                     ErrorKind::DuplicateObject,
@@ -473,7 +473,7 @@ impl Branch for MysqlBranch {
             });
         }
         let xid = inner.end_with(&link, |xid| format!("XA PREPARE '{xid}'")).await?;
-        link.is_prepared();
+        link.mark_prepared();
         inner.site.park(name.clone(), link, xid, std::mem::take(&mut *inner.leftovers.lock()));
         Ok(())
     }

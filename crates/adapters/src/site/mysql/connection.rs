@@ -21,7 +21,7 @@ pub(super) type Pool = pool::Pool<Connector>;
 pub(super) type Lease = pool::Lease<Connector>;
 
 /// Returns the prefix of the named locks that mark an incarnation's connections. The connection id is appended to it.
-pub(super) fn mark(run: &str) -> String {
+pub(super) fn owner_lock_prefix(run: &str) -> String {
     format!("{run}/")
 }
 
@@ -58,7 +58,7 @@ impl Flavor {
     }
 
     /// Returns the clause that takes shared row locks.
-    pub(super) fn shared(self) -> &'static str {
+    pub(super) fn share_lock_clause(self) -> &'static str {
         match self {
             Flavor::MariaDb => "LOCK IN SHARE MODE",
             Flavor::MySql => "FOR SHARE",
@@ -71,7 +71,7 @@ pub(super) struct Connection {
     pub(super) conn: Conn,
     pub(super) flavor: Flavor,
     /// True if a lock timeout rolls back the whole transaction, not just the statement.
-    pub(super) timeout_ends_all: bool,
+    pub(super) rollback_on_timeout: bool,
     /// The maximum size of a statement in bytes, including its parameters.
     pub(super) max_packet: usize,
     pub(super) packet_limit: PacketLimit,
@@ -93,21 +93,21 @@ impl Connector {
         if encryption != Encryption::Never {
             // The driver uses the process-wide crypto provider. If one is already installed, it works too.
             let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-            match Conn::new(self.options.encrypted().map_err(|why| self.site.unavailable(why))?).await {
+            match Conn::new(self.options.encrypted().map_err(|reason| self.site.unavailable(reason))?).await {
                 Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer))
                     if encryption == Encryption::IfPossible => {}
-                outcome => return outcome.map_err(|e| self.refused(e)),
+                outcome => return outcome.map_err(|e| self.connect_error(e)),
             }
         }
-        Conn::new(self.options.plain()).await.map_err(|e| self.refused(e))
+        Conn::new(self.options.unencrypted()).await.map_err(|e| self.connect_error(e))
     }
 
-    fn refused(&self, error: mysql_async::Error) -> Error {
+    fn connect_error(&self, error: mysql_async::Error) -> Error {
         let hint = match &error {
             mysql_async::Error::Server(e) if e.code == number::NO_SUCH_DATABASE => Some("Create the database first."),
             _ => None,
         };
-        let refused = self.site.mysql_refused(error);
+        let refused = self.site.mysql_connect_error(error);
         match hint {
             Some(hint) => refused.hint(hint),
             None => refused,
@@ -124,10 +124,10 @@ fn is_supported(flavor: Flavor, version: (u16, u16, u16)) -> bool {
 }
 
 /// The number of bytes of a value that the server sorts by (`max_sort_length`). No key or index column is longer.
-pub(super) const SORTED: usize = 4096;
+pub(super) const MAX_SORT_LENGTH: usize = 4096;
 
-fn session(flavor: Flavor) -> String {
-    let own = match flavor {
+fn session_setup_sql(flavor: Flavor) -> String {
+    let flavor_settings = match flavor {
         // Otherwise the server converts a long IN list to a join with a table of different types.
         Flavor::MariaDb => ", SESSION in_predicate_conversion_threshold = 0",
         // Otherwise the server reports table statistics that are up to a day old.
@@ -138,7 +138,7 @@ fn session(flavor: Flavor) -> String {
          ERROR_FOR_DIVISION_BY_ZERO,NO_ENGINE_SUBSTITUTION,NO_BACKSLASH_ESCAPES,NO_AUTO_VALUE_ON_ZERO', \
          SESSION time_zone = '+00:00', SESSION autocommit = 1, SESSION sql_select_limit = 18446744073709551615, \
          SESSION completion_type = 0, SESSION sql_auto_is_null = 0, SESSION sql_big_selects = 1, \
-         SESSION max_sort_length = {SORTED}{own}",
+         SESSION max_sort_length = {MAX_SORT_LENGTH}{flavor_settings}",
         flavor.collation()
     )
 }
@@ -148,10 +148,10 @@ impl pool::Connector for Connector {
 
     async fn connect(&self) -> Result<Connection> {
         let mut conn = self.open().await?;
-        let told = |e| self.site.mysql(e);
-        let asked = "SELECT VERSION(), @@innodb_rollback_on_timeout, @@max_allowed_packet";
-        let asked: Option<(String, bool, usize)> = conn.query_first(asked).await.map_err(told)?;
-        let (version, timeout_ends_all, max_packet) = asked.unwrap_or_default();
+        let to_error = |e| self.site.mysql(e);
+        let settings = "SELECT VERSION(), @@innodb_rollback_on_timeout, @@max_allowed_packet";
+        let settings: Option<(String, bool, usize)> = conn.query_first(settings).await.map_err(to_error)?;
+        let (version, rollback_on_timeout, max_packet) = settings.unwrap_or_default();
         let flavor = if version.contains("MariaDB") { Flavor::MariaDb } else { Flavor::MySql };
         if !is_supported(flavor, conn.server_version()) {
             return Err(self
@@ -159,17 +159,17 @@ impl pool::Connector for Connector {
                 .unavailable(format!("server version {version} is not supported"))
                 .hint("Use MariaDB 10.6 or later, or MySQL 8.0.29 or later."));
         }
-        conn.query_drop(session(flavor)).await.map_err(told)?;
+        conn.query_drop(session_setup_sql(flavor)).await.map_err(to_error)?;
         if let Some(owner) = &self.owner {
-            let (all, run) = (owner.of_all(), mark(&owner.own()));
+            let (all, run) = (owner.cluster_prefix(), owner_lock_prefix(&owner.own_marker()));
             let locks = format!(
                 "DO GET_LOCK(CONCAT('{all}', CONNECTION_ID()), 0), GET_LOCK(CONCAT('{run}', CONNECTION_ID()), 0)"
             );
-            conn.query_drop(locks).await.map_err(told)?;
+            conn.query_drop(locks).await.map_err(to_error)?;
         }
         self.packet_limit.store(max_packet, Ordering::Relaxed);
         let packet_limit = self.packet_limit.clone();
-        Ok(Connection { conn, flavor, timeout_ends_all, max_packet, packet_limit, broken: false })
+        Ok(Connection { conn, flavor, rollback_on_timeout, max_packet, packet_limit, broken: false })
     }
 
     fn is_closed(&self, connection: &Connection) -> bool {
@@ -177,7 +177,7 @@ impl pool::Connector for Connector {
         connection.broken || is_outdated || connection.conn.is_disconnected()
     }
 
-    async fn try_out(&self, connection: &mut Connection) -> bool {
+    async fn check_health(&self, connection: &mut Connection) -> bool {
         connection.conn.ping().await.is_ok()
     }
 }

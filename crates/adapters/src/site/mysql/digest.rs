@@ -4,7 +4,7 @@
 //! [`atoll_ports::digest`]). A row that the server cannot convert to text invalidates the digest. In both cases the
 //! caller reads the whole range instead.
 
-use super::branch::{Inner, Reading};
+use super::branch::{BranchInner, ScanMode};
 use super::layout::Layout;
 use super::values::{Params, number, string};
 use crate::site::predicate::Condition;
@@ -15,34 +15,38 @@ use std::sync::Arc;
 
 /// The number of zeros in the sentinel that replaces a NULL row hash. No sum of real hashes is that large. The hash is
 /// NULL if a row's text exceeds `max_allowed_packet` or a boolean column holds a number other than 0 or 1.
-const SPOILT_ZEROS: usize = 30;
+const SENTINEL_ZEROS: usize = 30;
 
 /// Returns the digest of a key range, or `None` if the caller has to read the range.
-pub(super) async fn of_range(inner: &Arc<Inner>, layout: &Layout, range: &KeyRange) -> Result<Option<Digest>> {
+pub(super) async fn range_digest(
+    inner: &Arc<BranchInner>,
+    layout: &Layout,
+    range: &KeyRange,
+) -> Result<Option<Digest>> {
     let Some(canonical) = canonical(layout) else { return Ok(None) };
     let (link, reading) = inner.reader(&[layout]).await?;
-    if inner.locks_reads() || reading == Reading::AtOnce {
+    if inner.locks_reads() || reading == ScanMode::SingleStatement {
         return Ok(None);
     }
-    let (condition, values) = Condition::of_range(layout, &layout.key, range);
+    let (condition, values) = Condition::for_range(layout, &layout.key, range);
     let hash = format!("CAST(CONV(LEFT(SHA2({canonical}, 256), {HASH_DIGITS}), 16, 10) AS DECIMAL(20,0))");
-    let spoilt = format!("1{}", "0".repeat(SPOILT_ZEROS));
+    let sentinel = format!("1{}", "0".repeat(SENTINEL_ZEROS));
     let sql = format!(
-        "SELECT COUNT(*), CAST(COALESCE(SUM(COALESCE({hash}, {spoilt})), 0) AS CHAR) FROM {}{condition}",
+        "SELECT COUNT(*), CAST(COALESCE(SUM(COALESCE({hash}, {sentinel})), 0) AS CHAR) FROM {}{condition}",
         layout.relation
     );
     let params = Params::of(values.iter().map(|(ty, value)| (ty, value)))?;
-    let rows = inner.noting_failure(link.query(&sql, params).await)?;
+    let rows = inner.record_failure(link.query(&sql, params).await)?;
     let Some(row) = rows.first() else { return Ok(None) };
     let rows = number(row, 0);
-    let most = u128::from(rows) << (4 * HASH_DIGITS);
-    Ok(string(row, 1).parse().ok().filter(|sum: &u128| *sum <= most).map(|sum| Digest { rows, sum }))
+    let max_sum = u128::from(rows) << (4 * HASH_DIGITS);
+    Ok(string(row, 1).parse().ok().filter(|sum: &u128| *sum <= max_sum).map(|sum| Digest { rows, sum }))
 }
 
 /// Returns an SQL expression for the canonical text of a row.
 fn canonical(layout: &Layout) -> Option<String> {
     let piece = |at: usize| {
-        let (column, text) = (layout.column(at), text_of(layout.ty(at), &layout.column(at))?);
+        let (column, text) = (layout.column(at), text_expression(layout.ty(at), &layout.column(at))?);
         // Casting to binary allows concatenating text of different collations.
         Some(format!(
             "CASE WHEN {column} IS NULL THEN 'N' ELSE CONCAT(LENGTH({text}), ':', CAST({text} AS BINARY)) END"
@@ -53,21 +57,21 @@ fn canonical(layout: &Layout) -> Option<String> {
 }
 
 /// Returns an SQL expression that formats a non-NULL value as Atoll does.
-fn text_of(ty: &SqlType, column: &str) -> Option<String> {
+fn text_expression(ty: &SqlType, column: &str) -> Option<String> {
     let utf8 = format!("CONVERT({column} USING utf8mb4)");
     // The text must contain a decimal point.
     let without_zeros = |text: &str| format!("TRIM(TRAILING '.' FROM TRIM(TRAILING '0' FROM CAST({text} AS CHAR)))");
     // Use six fractional digits, regardless of the column's precision.
-    let moment = |ty: &str| without_zeros(&format!("CAST({column} AS {ty}(6))"));
+    let temporal = |ty: &str| without_zeros(&format!("CAST({column} AS {ty}(6))"));
     Some(match ty {
         SqlType::Bool => format!("(CASE {column} WHEN 1 THEN 't' WHEN 0 THEN 'f' END)"),
         SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Numeric(Some(_)) | SqlType::Date => {
             format!("CAST({column} AS CHAR)")
         }
         SqlType::Numeric(None) => without_zeros(column),
-        SqlType::Time(_) => moment("TIME"),
-        SqlType::Timestamp(_) => moment("DATETIME"),
-        SqlType::TimestampTz(_) => format!("CONCAT({}, '+00')", moment("DATETIME")),
+        SqlType::Time(_) => temporal("TIME"),
+        SqlType::Timestamp(_) => temporal("DATETIME"),
+        SqlType::TimestampTz(_) => format!("CONCAT({}, '+00')", temporal("DATETIME")),
         SqlType::Text | SqlType::Varchar(_) | SqlType::Json | SqlType::Jsonb | SqlType::Inet | SqlType::Interval => {
             utf8
         }

@@ -23,12 +23,12 @@ impl SiteName {
     pub(super) fn mysql(&self, error: mysql_async::Error) -> Error {
         match error {
             mysql_async::Error::Server(server) => self.mysql_server(&server),
-            other => self.unavailable(innermost(&other)),
+            other => self.unavailable(root_cause(&other)),
         }
     }
 
     /// Converts an error that occurred while connecting.
-    pub(super) fn mysql_refused(&self, error: mysql_async::Error) -> Error {
+    pub(super) fn mysql_connect_error(&self, error: mysql_async::Error) -> Error {
         match error {
             mysql_async::Error::Server(server) if kind(server.code) == Some(ErrorKind::TooManyConnections) => {
                 self.mysql_server(&server)
@@ -39,7 +39,7 @@ impl SiteName {
             mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer) => {
                 self.unavailable("the server does not support TLS")
             }
-            other => self.unavailable(innermost(&other)),
+            other => self.unavailable(root_cause(&other)),
         }
     }
 
@@ -55,7 +55,7 @@ impl SiteName {
             }
         };
         let error = Error::new(kind, server.message.clone()).detail(format!("At site \"{}\".", self.0));
-        match (kind, key_of(&server.message)) {
+        match (kind, duplicate_index_name(&server.message)) {
             _ if server.code == number::TOO_MANY_STATEMENTS => error
                 .hint("Increase max_prepared_stmt_count on that server. The limit is shared by all of its clients."),
             (ErrorKind::UniqueViolation, Some(key)) => error.constraint(key),
@@ -65,7 +65,7 @@ impl SiteName {
 }
 
 /// Extracts the index name from a duplicate key message: `… for key 'table.index'`. The table name is optional.
-fn key_of(message: &str) -> Option<&str> {
+fn duplicate_index_name(message: &str) -> Option<&str> {
     let key = message.strip_suffix('\'')?.rsplit('\'').next()?;
     Some(key.rsplit('.').next().unwrap_or(key))
 }
@@ -106,7 +106,7 @@ fn kind(code: u16) -> Option<ErrorKind> {
     })
 }
 
-fn innermost(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;
@@ -118,22 +118,22 @@ fn innermost(error: &dyn std::error::Error) -> String {
 mod tests {
     use super::*;
 
-    fn told(code: u16, message: &str) -> Error {
+    fn server_error(code: u16, message: &str) -> Error {
         let server = ServerError { code, message: message.into(), state: "HY000".into() };
         SiteName("s".into()).mysql(mysql_async::Error::Server(server))
     }
 
     #[test]
-    fn numbers_become_kinds() {
-        assert_eq!(told(1213, "Deadlock found").kind(), ErrorKind::Deadlock);
-        assert_eq!(told(1927, "Connection was killed").kind(), ErrorKind::SiteUnavailable);
-        assert_eq!(told(9999, "?").kind(), ErrorKind::Internal);
+    fn maps_error_numbers_to_kinds() {
+        assert_eq!(server_error(1213, "Deadlock found").kind(), ErrorKind::Deadlock);
+        assert_eq!(server_error(1927, "Connection was killed").kind(), ErrorKind::SiteUnavailable);
+        assert_eq!(server_error(9999, "?").kind(), ErrorKind::Internal);
     }
 
     #[test]
-    fn duplicates_name_their_index() {
+    fn duplicate_key_error_names_index() {
         for message in ["Duplicate entry 'it's-f7.i2' for key 'i2'", "Duplicate entry '1' for key 'f7.i2'"] {
-            assert_eq!(told(1062, message).constraint_name(), Some("i2"), "{message}");
+            assert_eq!(server_error(1062, message).constraint_name(), Some("i2"), "{message}");
         }
     }
 }

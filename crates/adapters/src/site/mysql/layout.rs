@@ -6,7 +6,7 @@
 
 use super::types;
 use crate::site::columns;
-use crate::site::orders;
+use crate::site::index_columns;
 use crate::site::predicate::Dialect;
 use arrow_schema::SchemaRef;
 use atoll_model::{Column, Error, FragmentId, IndexId, Result, SqlType, Table};
@@ -110,12 +110,12 @@ impl Layout {
     }
 
     /// Returns the column positions of an index, or of the key if `index` is `None`.
-    pub(super) fn order(&self, index: Option<IndexId>) -> Result<Vec<usize>> {
-        orders::positions(&self.table, index)
+    pub(super) fn index_positions(&self, index: Option<IndexId>) -> Result<Vec<usize>> {
+        index_columns::positions(&self.table, index)
     }
 
     /// Returns the placeholder for a parameter that is compared with the column at a position.
-    pub(super) fn compared(&self, at: usize) -> String {
+    pub(super) fn placeholder(&self, at: usize) -> String {
         match self.ty(at) {
             // Without the cast, the server would compare a decimal and a string as floating-point numbers.
             SqlType::Numeric(limits) => {
@@ -127,34 +127,34 @@ impl Layout {
     }
 
     /// Returns a condition that each of the columns equals a parameter.
-    pub(super) fn equal(&self, positions: &[usize]) -> String {
-        let equal = positions.iter().map(|at| format!("{} = {}", self.column(*at), self.compared(*at)));
+    pub(super) fn equality_condition(&self, positions: &[usize]) -> String {
+        let equal = positions.iter().map(|at| format!("{} = {}", self.column(*at), self.placeholder(*at)));
         equal.collect::<Vec<_>>().join(" AND ")
     }
 
     /// Returns a condition that matches any of `count` keys, in a form that the server executes as index lookups.
-    pub(super) fn one_of(&self, count: usize) -> String {
+    pub(super) fn key_list_condition(&self, count: usize) -> String {
         if let [at] = self.key[..] {
-            return format!("{} IN ({})", self.column(at), vec![self.compared(at); count].join(", "));
+            return format!("{} IN ({})", self.column(at), vec![self.placeholder(at); count].join(", "));
         }
-        vec![format!("({})", self.equal(&self.key)); count].join(" OR ")
+        vec![format!("({})", self.equality_condition(&self.key)); count].join(" OR ")
     }
 
     /// Returns the index hint that prevents a locking statement from scanning the table and blocking on unrelated row
     /// locks.
-    pub(super) fn by_key(&self) -> &'static str {
+    pub(super) fn key_index_hint(&self) -> &'static str {
         // An adopted table's key may not be its primary key. Statements on it name a single key, which needs no hint.
         if self.adopted { "" } else { " FORCE INDEX (PRIMARY)" }
     }
 
     /// Returns how many keys one statement may name.
-    pub(super) fn keys_at_once(&self, most: usize) -> usize {
-        if self.adopted { 1 } else { most }
+    pub(super) fn max_keys_per_statement(&self, limit: usize) -> usize {
+        if self.adopted { 1 } else { limit }
     }
 
     /// Maps an index name at the site to the key (`Some(None)`) or an index. Returns `None` if it is not in the
     /// definition.
-    pub(super) fn order_of(&self, site_name: &str) -> Option<Option<IndexId>> {
+    pub(super) fn index_by_site_name(&self, site_name: &str) -> Option<Option<IndexId>> {
         if site_name == "PRIMARY" {
             return Some(None);
         }
@@ -190,7 +190,7 @@ impl Dialect for Layout {
         &self.table
     }
 
-    fn equated(&self, at: usize) -> String {
+    fn equality_operand(&self, at: usize) -> String {
         self.column(at)
     }
 
@@ -205,6 +205,6 @@ impl Dialect for Layout {
     }
 
     fn parameter(&self, at: usize, _: usize) -> String {
-        self.compared(at)
+        self.placeholder(at)
     }
 }

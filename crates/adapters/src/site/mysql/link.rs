@@ -15,7 +15,7 @@ use super::error::number;
 use super::values::Params;
 use crate::site::branch::ended;
 use crate::site::name::SiteName;
-use crate::site::rollbacks::{Rollback, Rollbacks};
+use crate::site::rollbacks::{PendingRollbacks, RollbackGuard};
 use atoll_model::{Error, ErrorKind, Result};
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, Row};
@@ -34,59 +34,59 @@ const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The kind of transaction on a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Kind {
+pub(super) enum TransactionKind {
     /// No transaction: each statement commits by itself.
-    Single,
+    Autocommit,
     /// A read-only transaction.
-    Reading,
+    ReadOnly,
     /// An XA transaction with this XID, which can be prepared.
     Xa(String),
 }
 
 /// Receives the rows of a result as they arrive.
-pub(super) trait Reader: Send {
+pub(super) trait RowSink: Send {
     /// Processes one row.
-    fn take(&mut self, row: Row) -> Result<()>;
+    fn push_row(&mut self, row: Row) -> Result<()>;
 
     /// Waits until there is room for another row, but only briefly if other statements are waiting for the connection.
     /// Returns false if no more rows are wanted.
-    fn room(&mut self, queue: &Queue) -> impl Future<Output = bool> + Send;
+    fn wait_for_room(&mut self, queue: &WaitQueue) -> impl Future<Output = bool> + Send;
 
     /// Completes when no more rows are wanted.
-    fn given_up(&self) -> impl Future<Output = ()> + Send;
+    fn abandoned(&self) -> impl Future<Output = ()> + Send;
 }
 
 /// Counts the statements that are waiting for the connection.
 #[derive(Default)]
-pub(super) struct Queue {
+pub(super) struct WaitQueue {
     length: AtomicUsize,
-    grown: Notify,
+    waiter_added: Notify,
 }
 
-impl Queue {
+impl WaitQueue {
     /// Returns true if any statement is waiting.
-    pub(super) fn is_waiting(&self) -> bool {
+    pub(super) fn has_waiters(&self) -> bool {
         self.length.load(Ordering::Acquire) > 0
     }
 
     /// Completes when another statement starts waiting.
-    pub(super) async fn grown(&self) {
-        self.grown.notified().await;
+    pub(super) async fn waiter_added(&self) {
+        self.waiter_added.notified().await;
     }
 }
 
 /// Counts one waiting statement until it is dropped.
-struct Waiting<'a>(&'a Queue);
+struct WaitGuard<'a>(&'a WaitQueue);
 
-impl<'a> Waiting<'a> {
-    fn new(queue: &'a Queue) -> Self {
+impl<'a> WaitGuard<'a> {
+    fn new(queue: &'a WaitQueue) -> Self {
         queue.length.fetch_add(1, Ordering::Release);
-        queue.grown.notify_one();
-        Waiting(queue)
+        queue.waiter_added.notify_one();
+        WaitGuard(queue)
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         self.0.length.fetch_sub(1, Ordering::Release);
     }
@@ -95,52 +95,52 @@ impl Drop for Waiting<'_> {
 /// A connection and the transaction that is open on it.
 pub(super) struct Link {
     lease: tokio::sync::Mutex<Option<Lease>>,
-    queue: Queue,
+    queue: WaitQueue,
     site: SiteName,
     /// The pool of control connections, used to kill this connection.
     control: Arc<Pool>,
-    pub(super) kind: Kind,
+    pub(super) kind: TransactionKind,
     pub(super) flavor: Flavor,
     pub(super) id: u32,
-    timeout_ends_all: bool,
+    rollback_on_timeout: bool,
     /// The maximum size of a statement in bytes, including its parameters.
     pub(super) max_packet: usize,
     pub(super) packet_limit: PacketLimit,
     /// Deferred commands, which run before the next statement.
     queued: Mutex<String>,
     /// The error that made the link unusable.
-    spoilt: Mutex<Option<Error>>,
+    poisoned: Mutex<Option<Error>>,
     /// True if a transaction is open.
     open: AtomicBool,
     /// True if the transaction is prepared. It must then not be rolled back, and it survives a disconnect.
     prepared: AtomicBool,
     /// The number of statements awaiting a response.
-    under_way: AtomicUsize,
+    in_flight: AtomicUsize,
     /// True if a statement was abandoned before its response arrived.
     abandoned: AtomicBool,
     /// Held until the server has completed the rollback.
-    rollback: Mutex<Option<Rollback>>,
+    rollback: Mutex<Option<RollbackGuard>>,
 }
 
 impl Link {
     /// Creates a link. The `begin` commands are deferred until the first statement.
-    pub(super) fn begin(lease: Lease, site: SiteName, control: Arc<Pool>, kind: Kind, begin: &str) -> Self {
+    pub(super) fn begin(lease: Lease, site: SiteName, control: Arc<Pool>, kind: TransactionKind, begin: &str) -> Self {
         Link {
             site,
             control,
             flavor: lease.flavor,
             id: lease.conn.id(),
-            timeout_ends_all: lease.timeout_ends_all,
+            rollback_on_timeout: lease.rollback_on_timeout,
             max_packet: lease.max_packet,
             packet_limit: lease.packet_limit.clone(),
             prepared: AtomicBool::new(false),
-            open: AtomicBool::new(kind != Kind::Single),
+            open: AtomicBool::new(kind != TransactionKind::Autocommit),
             kind,
             queued: Mutex::new(begin.to_owned()),
             lease: tokio::sync::Mutex::new(Some(lease)),
-            queue: Queue::default(),
-            spoilt: Mutex::default(),
-            under_way: AtomicUsize::new(0),
+            queue: WaitQueue::default(),
+            poisoned: Mutex::default(),
+            in_flight: AtomicUsize::new(0),
             abandoned: AtomicBool::new(false),
             rollback: Mutex::default(),
         }
@@ -158,55 +158,55 @@ impl Link {
     /// Runs commands and waits for them to complete.
     pub(super) async fn execute(&self, commands: &str) -> Result<()> {
         self.queue(commands);
-        self.with(async |_| Ok(())).await
+        self.with_connection(async |_| Ok(())).await
     }
 
     /// Runs the deferred commands.
     pub(super) async fn flush(&self) -> Result<()> {
-        self.with(async |_| Ok(())).await
+        self.with_connection(async |_| Ok(())).await
     }
 
     /// Runs a query as a cached prepared statement and returns its rows.
     pub(super) async fn query(&self, sql: &str, params: Params) -> Result<Vec<Row>> {
         self.check_size(sql, &params)?;
-        self.with(async |conn| conn.exec(sql, params.into_driver()).await).await
+        self.with_connection(async |conn| conn.exec(sql, params.into_driver()).await).await
     }
 
     /// Like [`Link::query`], but passes each row to a callback. If the callback fails, the remaining rows are read and
     /// discarded.
-    pub(super) async fn each(
+    pub(super) async fn for_each_row(
         &self,
         sql: &str,
         params: Params,
         take: &mut (impl FnMut(Row) -> Result<()> + Send),
     ) -> Result<()> {
         self.check_size(sql, &params)?;
-        let mut wrong = None;
-        self.with(async |conn| {
+        let mut row_error = None;
+        self.with_connection(async |conn| {
             let mut rows = conn.exec_iter(sql, params.into_driver()).await?;
             while let Some(row) = rows.next().await? {
-                if wrong.is_none() {
-                    wrong = take(row).err();
+                if row_error.is_none() {
+                    row_error = take(row).err();
                 }
             }
             Ok(())
         })
         .await?;
-        wrong.map_or(Ok(()), Err)
+        row_error.map_or(Ok(()), Err)
     }
 
     /// Runs a query and passes its rows to `reader` as they arrive. Cancels the query if no more rows are wanted.
-    pub(super) async fn stream(&self, sql: &str, reader: &mut impl Reader) -> Result<()> {
+    pub(super) async fn stream(&self, sql: &str, reader: &mut impl RowSink) -> Result<()> {
         self.check_size(sql, &Params::none())?;
-        let mut wrong = None;
-        self.with(async |conn| {
+        let mut row_error = None;
+        self.with_connection(async |conn| {
             let mut stopped = false;
-            let answer = conn.exec_iter(sql, mysql_async::Params::Empty);
-            match self.unless_given_up(reader, &mut stopped, answer).await {
+            let response = conn.exec_iter(sql, mysql_async::Params::Empty);
+            match self.await_or_interrupt(reader, &mut stopped, response).await {
                 Err(error) if !(stopped && is_interruption(&error)) => return Err(error),
                 Err(_) => {}
                 Ok(mut rows) => loop {
-                    let row = match self.unless_given_up(reader, &mut stopped, rows.next()).await {
+                    let row = match self.await_or_interrupt(reader, &mut stopped, rows.next()).await {
                         Err(error) if stopped && is_interruption(&error) => None,
                         row => row?,
                     };
@@ -214,8 +214,8 @@ impl Link {
                     if stopped {
                         continue;
                     }
-                    wrong = reader.take(row).err();
-                    if wrong.is_some() || !reader.room(&self.queue).await {
+                    row_error = reader.push_row(row).err();
+                    if row_error.is_some() || !reader.wait_for_room(&self.queue).await {
                         stopped = true;
                         self.interrupt().await;
                     }
@@ -226,23 +226,23 @@ impl Link {
             if stopped { conn.ping().await } else { Ok(()) }
         })
         .await?;
-        wrong.map_or(Ok(()), Err)
+        row_error.map_or(Ok(()), Err)
     }
 
     /// Waits for the server's response. If the reader is abandoned meanwhile, interrupts the statement and keeps
     /// waiting.
-    async fn unless_given_up<T>(
+    async fn await_or_interrupt<T>(
         &self,
-        reader: &impl Reader,
+        reader: &impl RowSink,
         stopped: &mut bool,
-        answer: impl Future<Output = Result<T, mysql_async::Error>>,
+        response: impl Future<Output = Result<T, mysql_async::Error>>,
     ) -> Result<T, mysql_async::Error> {
-        let mut answer = std::pin::pin!(answer);
+        let mut response = std::pin::pin!(response);
         loop {
             tokio::select! {
                 biased;
-                answer = &mut answer => return answer,
-                () = reader.given_up(), if !*stopped => {
+                response = &mut response => return response,
+                () = reader.abandoned(), if !*stopped => {
                     *stopped = true;
                     self.interrupt().await;
                 }
@@ -262,14 +262,14 @@ impl Link {
     }
 
     /// Like [`Link::query`], but returns the number of affected rows.
-    pub(super) async fn change(&self, sql: &str, params: Params) -> Result<u64> {
+    pub(super) async fn execute_dml(&self, sql: &str, params: Params) -> Result<u64> {
         self.check_size(sql, &params)?;
-        self.with(async |conn| Ok(conn.exec_iter(sql, params.into_driver()).await?.affected_rows())).await
+        self.with_connection(async |conn| Ok(conn.exec_iter(sql, params.into_driver()).await?.affected_rows())).await
     }
 
     /// Like [`Link::query`], but uses the text protocol, for statements that cannot be prepared.
-    pub(super) async fn text(&self, sql: &str) -> Result<Vec<Row>> {
-        self.with(async |conn| conn.query(sql).await).await
+    pub(super) async fn query_text(&self, sql: &str) -> Result<Vec<Row>> {
+        self.with_connection(async |conn| conn.query(sql).await).await
     }
 
     /// Rejects an oversized statement, which would make the server close the connection.
@@ -285,76 +285,76 @@ impl Link {
     }
 
     /// Runs the deferred commands, then calls `run` with the connection.
-    async fn with<T>(&self, run: impl AsyncFnOnce(&mut Conn) -> Result<T, mysql_async::Error>) -> Result<T> {
-        self.watched(async {
+    async fn with_connection<T>(&self, run: impl AsyncFnOnce(&mut Conn) -> Result<T, mysql_async::Error>) -> Result<T> {
+        self.await_response(async {
             let mut lease = match self.lease.try_lock() {
                 Ok(lease) => lease,
                 Err(_) => {
-                    let _waiting = Waiting::new(&self.queue);
+                    let _waiting = WaitGuard::new(&self.queue);
                     self.lease.lock().await
                 }
             };
-            if let Some(error) = self.spoilt.lock().clone() {
+            if let Some(error) = self.poisoned.lock().clone() {
                 return Err(error);
             }
             let Some(lease) = lease.as_mut() else { return Err(ended()) };
             // A lost connection would already have poisoned the link. A statement was therefore abandoned, possibly
             // because the site is not responding.
             if lease.conn.is_disconnected() {
-                let why = || self.control.down().unwrap_or_else(|| given_up(&self.site));
-                return Err(self.spoilt.lock().get_or_insert_with(why).clone());
+                let reason = || self.control.down().unwrap_or_else(|| abandoned(&self.site));
+                return Err(self.poisoned.lock().get_or_insert_with(reason).clone());
             }
             let queued = std::mem::take(&mut *self.queued.lock());
             if !queued.is_empty() {
-                let begun = lease.conn.query_drop(queued).await.map_err(|e| self.failed(e));
+                let begun = lease.conn.query_drop(queued).await.map_err(|e| self.handle_error(e));
                 if let Err(error) = &begun {
-                    *self.spoilt.lock() = Some(error.clone());
+                    *self.poisoned.lock() = Some(error.clone());
                 }
                 begun?;
             }
-            run(&mut lease.conn).await.map_err(|e| self.failed(e))
+            run(&mut lease.conn).await.map_err(|e| self.handle_error(e))
         })
         .await
     }
 
     /// Converts a driver error, and poisons the link if the error ended the connection or the transaction.
-    fn failed(&self, error: mysql_async::Error) -> Error {
+    fn handle_error(&self, error: mysql_async::Error) -> Error {
         let lost = !matches!(error, mysql_async::Error::Server(_));
-        let told = self.site.mysql(error);
-        let all_undone = match told.kind() {
+        let converted = self.site.mysql(error);
+        let is_rolled_back = match converted.kind() {
             ErrorKind::Deadlock | ErrorKind::SiteUnavailable => true,
-            ErrorKind::LockTimeout => self.timeout_ends_all,
+            ErrorKind::LockTimeout => self.rollback_on_timeout,
             _ => lost,
         };
-        if lost || all_undone && self.kind != Kind::Single {
-            *self.spoilt.lock() = Some(told.clone());
+        if lost || is_rolled_back && self.kind != TransactionKind::Autocommit {
+            *self.poisoned.lock() = Some(converted.clone());
         }
-        if lost || told.kind() == ErrorKind::SiteUnavailable {
+        if lost || converted.kind() == ErrorKind::SiteUnavailable {
             self.abandoned.store(true, Ordering::Relaxed);
         }
-        told
+        converted
     }
 
     /// Waits for a response, and marks the link as abandoned if the wait is cancelled. The wait fails if the site also
     /// stops responding on other connections.
-    async fn watched<T>(&self, answer: impl Future<Output = Result<T>>) -> Result<T> {
-        let mut watch = Watch { link: self, answered: false };
-        self.under_way.fetch_add(1, Ordering::Relaxed);
-        let answer = self.control.attended(answer).await.inspect_err(|e| {
-            self.spoilt.lock().get_or_insert_with(|| e.clone());
+    async fn await_response<T>(&self, response: impl Future<Output = Result<T>>) -> Result<T> {
+        let mut guard = InFlightGuard { link: self, completed: false };
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
+        let response = self.control.with_liveness_probe(response).await.inspect_err(|e| {
+            self.poisoned.lock().get_or_insert_with(|| e.clone());
         })?;
-        watch.answered = true;
-        answer
+        guard.completed = true;
+        response
     }
 
     /// Records that the transaction has ended, so no rollback is needed.
-    pub(super) fn ended(&self) {
+    pub(super) fn mark_ended(&self) {
         self.open.store(false, Ordering::Relaxed);
         self.prepared.store(false, Ordering::Relaxed);
     }
 
     /// Marks the transaction as prepared. Only [`Site::finish`](atoll_ports::site::Site::finish) can end it afterwards.
-    pub(super) fn is_prepared(&self) {
+    pub(super) fn mark_prepared(&self) {
         self.open.store(false, Ordering::Relaxed);
         self.prepared.store(true, Ordering::Relaxed);
     }
@@ -364,35 +364,35 @@ impl Link {
         if !self.open.load(Ordering::Relaxed) {
             return;
         }
-        self.spoilt.lock().get_or_insert_with(ended);
-        let busy = self.under_way.load(Ordering::Relaxed) > 0;
-        if busy && self.kind == Kind::Reading {
+        self.poisoned.lock().get_or_insert_with(ended);
+        let busy = self.in_flight.load(Ordering::Relaxed) > 0;
+        if busy && self.kind == TransactionKind::ReadOnly {
             // The transaction holds no locks. Let the running statement finish; dropping the link ends the transaction.
             return;
         }
         if busy {
             self.abandoned.store(true, Ordering::Relaxed);
-            self.kill_soon();
+            self.spawn_kill();
         } else if let Ok(mut lease) = self.lease.try_lock()
             && let Some(lease) = lease.take()
         {
-            self.end_soon(lease);
+            self.release_connection(lease);
         }
     }
 
     /// Like [`Link::rollback`], but tracks the rollback in `rollbacks` if the transaction may hold locks.
-    pub(super) fn rollback_among(&self, rollbacks: &Rollbacks) {
-        if matches!(self.kind, Kind::Xa(_)) && self.open.load(Ordering::Relaxed) {
+    pub(super) fn rollback_tracked(&self, rollbacks: &PendingRollbacks) {
+        if matches!(self.kind, TransactionKind::Xa(_)) && self.open.load(Ordering::Relaxed) {
             *self.rollback.lock() = Some(rollbacks.begin());
         }
         self.rollback();
     }
 
     /// Rolls back any open transaction in the background and returns the connection to the pool, or closes it.
-    fn end_soon(&self, mut lease: Lease) {
+    fn release_connection(&self, mut lease: Lease) {
         let open = self.open.swap(false, Ordering::Relaxed);
         if self.abandoned.load(Ordering::Relaxed) {
-            self.kill_soon();
+            self.spawn_kill();
             close(lease);
             return;
         }
@@ -423,7 +423,7 @@ impl Link {
     }
 
     /// Kills the connection on the server in the background, which also ends its statement.
-    fn kill_soon(&self) {
+    fn spawn_kill(&self) {
         let (control, id) = (self.control.clone(), self.id);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
@@ -450,16 +450,16 @@ fn close(lease: Lease) {
 }
 
 /// Returns the error for a connection that holds a partially read response.
-fn given_up(site: &SiteName) -> Error {
-    let why = format!(
+fn abandoned(site: &SiteName) -> Error {
+    let reason = format!(
         "a statement at site \"{}\" was canceled before it completed; the transaction must be rolled back",
         site.0
     );
-    Error::new(ErrorKind::InFailedTransaction, why)
+    Error::new(ErrorKind::InFailedTransaction, reason)
 }
 
-async fn roll_back(conn: &mut Conn, kind: &Kind) -> Result<(), mysql_async::Error> {
-    let Kind::Xa(xid) = kind else { return conn.query_drop("ROLLBACK").await };
+async fn roll_back(conn: &mut Conn, kind: &TransactionKind) -> Result<(), mysql_async::Error> {
+    let TransactionKind::Xa(xid) = kind else { return conn.query_drop("ROLLBACK").await };
     // Ignore errors: the transaction may have been ended by a deadlock, or may never have started.
     let _ = conn.query_drop(format!("XA END '{xid}'")).await;
     match conn.query_drop(format!("XA ROLLBACK '{xid}'")).await {
@@ -471,20 +471,20 @@ async fn roll_back(conn: &mut Conn, kind: &Kind) -> Result<(), mysql_async::Erro
 impl Drop for Link {
     fn drop(&mut self) {
         if let Some(lease) = self.lease.get_mut().take() {
-            self.end_soon(lease);
+            self.release_connection(lease);
         }
     }
 }
 
-struct Watch<'a> {
+struct InFlightGuard<'a> {
     link: &'a Link,
-    answered: bool,
+    completed: bool,
 }
 
-impl Drop for Watch<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
-        self.link.under_way.fetch_sub(1, Ordering::Relaxed);
-        if !self.answered {
+        self.link.in_flight.fetch_sub(1, Ordering::Relaxed);
+        if !self.completed {
             self.link.abandoned.store(true, Ordering::Relaxed);
         }
     }

@@ -3,7 +3,7 @@
 //! Row locks are the server's own (`FOR UPDATE`, `LOCK IN SHARE MODE`). A value lock protects an index value that may
 //! not exist yet. It is a lock on the row of `atoll_locks` that the value's hash selects ([`super::system`]). A
 //! transaction takes it when it looks a value up before writing it ([`find_unique`]) and when it writes the value
-//! ([`claim`]).
+//! ([`lock_unique_values`]).
 //!
 //! Within a replica, the server's index enforces uniqueness, and value locks only keep the result of an earlier lookup
 //! valid. Across fragments, uniqueness depends on value locks.
@@ -16,55 +16,55 @@
 //! Invariant: two transactions that write the same value to an index that spans fragments never run concurrently. Every
 //! statement here looks rows up by their full key, so it locks no other rows.
 
-use super::branch::Inner;
+use super::branch::BranchInner;
 use super::layout::Layout;
 use super::link::Link;
-use super::seen::{Before, key_number, number_of};
-use super::site::numbers;
-use super::system::{ORDERS, VALUES};
+use super::read_set::{PriorRead, key_hash, row_hash};
+use super::site::integer_params;
+use super::system::{INDEX_LOCK_ROWS, VALUE_LOCK_ROWS};
 use super::values::{Params, decode_row};
-use crate::site::{locks, orders};
+use crate::site::{index_columns, locks};
 use atoll_model::{Error, ErrorKind, IndexId, Result, Row, SqlType, Value, hash_values};
 use atoll_ports::site::{Isolation, LockMode, LockWait, LockedRow};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// The maximum number of keys in one statement.
-const KEYS: usize = 500;
+const MAX_KEYS_PER_STATEMENT: usize = 500;
 
 /// Locks rows and returns their latest versions.
 pub(super) async fn lock(
-    inner: &Arc<Inner>,
+    inner: &Arc<BranchInner>,
     layout: &Layout,
     keys: &[Vec<Value>],
     mode: LockMode,
     wait: LockWait,
 ) -> Result<Vec<LockedRow>> {
     locks::check_keys(&layout.table, keys)?;
-    inner.site.rollbacks.before(wait).await;
-    let viewed = inner.has_viewed();
+    inner.site.rollbacks.wait_before_locking(wait).await;
+    let has_snapshot = inner.has_transaction_snapshot();
     let link = inner.writer().await?;
     inner.touch(layout);
     let mut found = Vec::with_capacity(keys.len());
-    for keys in keys.chunks(layout.keys_at_once(KEYS)) {
+    for keys in keys.chunks(layout.max_keys_per_statement(MAX_KEYS_PER_STATEMENT)) {
         let locked = lock_chunk(&link, layout, keys, mode, wait).await;
-        let locked = inner.noting_failure(locked.map_err(|e| locks::not_available(e, &layout.table, wait)))?;
-        let changed = inner.noting_failure(match inner.options.isolation {
+        let locked = inner.record_failure(locked.map_err(|e| locks::not_available(e, &layout.table, wait)))?;
+        let changed = inner.record_failure(match inner.options.isolation {
             Isolation::ReadCommitted => changed_since(inner, layout, keys, &locked).await,
-            Isolation::RepeatableRead | Isolation::Serializable if viewed => {
-                refuse_changed(&link, layout, keys, &locked).await
+            Isolation::RepeatableRead | Isolation::Serializable if has_snapshot => {
+                check_unchanged(&link, layout, keys, &locked).await
             }
             // The transaction has no earlier snapshot to conflict with.
             Isolation::RepeatableRead | Isolation::Serializable => Ok(vec![false; keys.len()]),
         })?;
         let rows = locked.into_iter().zip(changed);
-        found.extend(rows.map(|(Found { locked, row }, changed)| LockedRow { locked, row, changed }));
+        found.extend(rows.map(|(LockAttempt { locked, row }, changed)| LockedRow { locked, row, changed }));
     }
     Ok(found)
 }
 
 /// The result of trying to lock one row.
-struct Found {
+struct LockAttempt {
     locked: bool,
     row: Option<Row>,
 }
@@ -79,9 +79,9 @@ async fn lock_chunk(
     keys: &[Vec<Value>],
     mode: LockMode,
     wait: LockWait,
-) -> Result<Vec<Found>> {
+) -> Result<Vec<LockAttempt>> {
     let clause = match mode {
-        LockMode::Shared => link.flavor.shared(),
+        LockMode::Shared => link.flavor.share_lock_clause(),
         LockMode::Exclusive => "FOR UPDATE",
     };
     let clause = match wait {
@@ -89,27 +89,31 @@ async fn lock_chunk(
         LockWait::NoWait => format!("{clause} NOWAIT"),
         LockWait::SkipLocked => format!("{clause} SKIP LOCKED"),
     };
-    let rows = rows_of(link, layout, keys, &clause).await?;
-    let mut found: Vec<Found> =
-        keys.iter().map(|key| Found { locked: true, row: rows.get(&hash(key)).cloned() }).collect();
+    let rows = fetch_rows(link, layout, keys, &clause).await?;
+    let mut found: Vec<LockAttempt> =
+        keys.iter().map(|key| LockAttempt { locked: true, row: rows.get(&hash(key)).cloned() }).collect();
     if wait == LockWait::SkipLocked && found.iter().any(|f| f.row.is_none()) {
         // Distinguish missing rows from rows that another transaction has locked.
-        let there = rows_of(link, layout, keys, "").await?;
+        let existing = fetch_rows(link, layout, keys, "").await?;
         for (key, found) in keys.iter().zip(&mut found).filter(|(_, found)| found.row.is_none()) {
-            found.locked = !there.contains_key(&hash(key));
+            found.locked = !existing.contains_key(&hash(key));
         }
     }
     Ok(found)
 }
 
 /// Fetches the rows with the given keys, indexed by key hash.
-async fn rows_of(link: &Link, layout: &Layout, keys: &[Vec<Value>], clause: &str) -> Result<HashMap<u64, Row>> {
+async fn fetch_rows(link: &Link, layout: &Layout, keys: &[Vec<Value>], clause: &str) -> Result<HashMap<u64, Row>> {
     let condition = match keys {
-        [_] => layout.equal(&layout.key),
-        _ => layout.one_of(keys.len()),
+        [_] => layout.equality_condition(&layout.key),
+        _ => layout.key_list_condition(keys.len()),
     };
-    let sql =
-        format!("SELECT {} FROM {}{} WHERE {condition} {clause}", layout.columns, layout.relation, layout.by_key());
+    let sql = format!(
+        "SELECT {} FROM {}{} WHERE {condition} {clause}",
+        layout.columns,
+        layout.relation,
+        layout.key_index_hint()
+    );
     let types: Vec<&SqlType> = layout.key.iter().map(|at| layout.ty(*at)).collect();
     let params = Params::of(keys.iter().flat_map(|key| types.iter().copied().zip(key)))?;
     let mut rows = HashMap::with_capacity(keys.len());
@@ -121,17 +125,26 @@ async fn rows_of(link: &Link, layout: &Layout, keys: &[Vec<Value>], clause: &str
 }
 
 /// Returns, for each row, whether it differs from what the statement has read.
-async fn changed_since(inner: &Inner, layout: &Layout, keys: &[Vec<Value>], found: &[Found]) -> Result<Vec<bool>> {
-    let numbers: Vec<u64> = keys.iter().map(|key| key_number(layout.fragment, key)).collect();
-    let now: Vec<Option<u64>> = found.iter().map(|found| found.row.as_ref().map(number_of)).collect();
+async fn changed_since(
+    inner: &BranchInner,
+    layout: &Layout,
+    keys: &[Vec<Value>],
+    found: &[LockAttempt],
+) -> Result<Vec<bool>> {
+    let numbers: Vec<u64> = keys.iter().map(|key| key_hash(layout.fragment, key)).collect();
+    let now: Vec<Option<u64>> = found.iter().map(|found| found.row.as_ref().map(row_hash)).collect();
     let (before, view) = {
         let seen = inner.seen.lock();
-        (numbers.iter().map(|key| seen.before(*key)).collect::<Vec<_>>(), seen.view())
+        (numbers.iter().map(|key| seen.prior_read(*key)).collect::<Vec<_>>(), seen.view())
     };
-    let asked: Vec<Vec<Value>> =
-        keys.iter().zip(&before).filter(|(_, b)| matches!(b, Before::Ask)).map(|(key, _)| key.clone()).collect();
-    let told = match view {
-        Some(view) if !asked.is_empty() => rows_of(&view, layout, &asked, "").await?,
+    let keys_to_fetch: Vec<Vec<Value>> = keys
+        .iter()
+        .zip(&before)
+        .filter(|(_, b)| matches!(b, PriorRead::InSnapshot))
+        .map(|(key, _)| key.clone())
+        .collect();
+    let snapshot_rows = match view {
+        Some(view) if !keys_to_fetch.is_empty() => fetch_rows(&view, layout, &keys_to_fetch, "").await?,
         _ => HashMap::new(),
     };
     let changed: Vec<bool> = before
@@ -140,25 +153,30 @@ async fn changed_since(inner: &Inner, layout: &Layout, keys: &[Vec<Value>], foun
         .map(|(at, before)| {
             found[at].locked
                 && match before {
-                    Before::Row(row) => *row != now[at],
-                    Before::Ask => told.get(&hash(&keys[at])).map(number_of) != now[at],
-                    Before::Unseen => false,
-                    Before::Forgotten => true,
+                    PriorRead::Row(row) => *row != now[at],
+                    PriorRead::InSnapshot => snapshot_rows.get(&hash(&keys[at])).map(row_hash) != now[at],
+                    PriorRead::NotRead => false,
+                    PriorRead::Unknown => true,
                 }
         })
         .collect();
     let mut seen = inner.seen.lock();
     for (at, key) in numbers.iter().enumerate().filter(|(at, _)| found[*at].locked && !changed[*at]) {
         // The row is locked, so only this transaction can change it now.
-        seen.made(*key, now[at]);
+        seen.record_current(*key, now[at]);
     }
     Ok(changed)
 }
 
 /// Fails if a locked row has changed since the transaction's snapshot.
-async fn refuse_changed(link: &Link, layout: &Layout, keys: &[Vec<Value>], found: &[Found]) -> Result<Vec<bool>> {
-    let seen = rows_of(link, layout, keys, "").await?;
-    let same = |(key, found): (&Vec<Value>, &Found)| !found.locked || seen.get(&hash(key)) == found.row.as_ref();
+async fn check_unchanged(
+    link: &Link,
+    layout: &Layout,
+    keys: &[Vec<Value>],
+    found: &[LockAttempt],
+) -> Result<Vec<bool>> {
+    let seen = fetch_rows(link, layout, keys, "").await?;
+    let same = |(key, found): (&Vec<Value>, &LockAttempt)| !found.locked || seen.get(&hash(key)) == found.row.as_ref();
     if keys.iter().zip(found).all(same) {
         return Ok(vec![false; keys.len()]);
     }
@@ -167,90 +185,95 @@ async fn refuse_changed(link: &Link, layout: &Layout, keys: &[Vec<Value>], found
 
 /// Locks the given values of a unique index and returns the latest row that has them.
 pub(super) async fn find_unique(
-    inner: &Arc<Inner>,
+    inner: &Arc<BranchInner>,
     layout: &Layout,
     index: Option<IndexId>,
     values: &[Value],
     mode: LockMode,
 ) -> Result<Option<Row>> {
-    let order = layout.order(index)?;
+    let order = layout.index_positions(index)?;
     if !locks::can_be_found(&layout.table, &order, values)? {
         return Ok(None);
     }
     let link = inner.writer().await?;
     inner.touch(layout);
     if !inner.options.read_only {
-        take(inner, &link, &Wanted::of(layout, index, &[values.to_vec()]), mode).await?;
+        acquire_value_locks(inner, &link, &ValueLockRequest::new(layout, index, &[values.to_vec()]), mode).await?;
     }
     // A locking read sees the latest rows at every isolation level.
-    let strength = if mode == LockMode::Shared { link.flavor.shared() } else { "FOR UPDATE" };
+    let strength = if mode == LockMode::Shared { link.flavor.share_lock_clause() } else { "FOR UPDATE" };
     let sql = format!(
         "SELECT {} FROM {} WHERE {} {}",
         layout.columns,
         layout.relation,
-        layout.equal(&order),
+        layout.equality_condition(&order),
         if inner.options.read_only { "" } else { strength }
     );
     let params = Params::of(order.iter().map(|at| layout.ty(*at)).zip(values))?;
-    let rows = inner.noting_failure(link.query(&sql, params).await)?;
+    let rows = inner.record_failure(link.query(&sql, params).await)?;
     rows.into_iter().next().map(|row| decode_row(row, layout.types())).transpose()
 }
 
 /// The value locks to take for one index.
-struct Wanted {
+struct ValueLockRequest {
     /// The lock number of the index itself.
-    order: u64,
+    index_lock: u64,
     /// True if the replica's own index is sufficient to enforce uniqueness.
-    confined: bool,
+    is_locally_unique: bool,
     numbers: BTreeSet<u64>,
 }
 
-impl Wanted {
-    fn of(layout: &Layout, index: Option<IndexId>, values: &[Vec<Value>]) -> Self {
-        let number = |values: &[Value]| orders::lock_number(&layout.table, index, values);
-        Wanted {
-            order: VALUES + number(&[]) % ORDERS,
-            confined: orders::is_confined(&layout.table, index),
-            numbers: values.iter().map(|values| number(values) % VALUES).collect(),
+impl ValueLockRequest {
+    fn new(layout: &Layout, index: Option<IndexId>, values: &[Vec<Value>]) -> Self {
+        let number = |values: &[Value]| index_columns::lock_number(&layout.table, index, values);
+        ValueLockRequest {
+            index_lock: VALUE_LOCK_ROWS + number(&[]) % INDEX_LOCK_ROWS,
+            is_locally_unique: index_columns::is_locally_unique(&layout.table, index),
+            numbers: values.iter().map(|values| number(values) % VALUE_LOCK_ROWS).collect(),
         }
     }
 }
 
 /// Locks the unique index values of rows that are about to be written.
-pub(super) async fn claim(inner: &Inner, link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
-    for (index, order) in orders::unique(&layout.table)? {
-        let values: Vec<_> = locks::brought(rows, &order).collect();
-        take(inner, link, &Wanted::of(layout, index, &values), LockMode::Exclusive).await?;
+pub(super) async fn lock_unique_values(inner: &BranchInner, link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
+    for (index, order) in index_columns::unique(&layout.table)? {
+        let values: Vec<_> = locks::non_null_index_values(rows, &order).collect();
+        acquire_value_locks(inner, link, &ValueLockRequest::new(layout, index, &values), LockMode::Exclusive).await?;
     }
     Ok(())
 }
 
-async fn take(inner: &Inner, link: &Link, wanted: &Wanted, mode: LockMode) -> Result<()> {
-    let many = inner.claims.count(wanted.numbers.len());
-    if wanted.numbers.is_empty() || (many && wanted.confined) {
+async fn acquire_value_locks(
+    inner: &BranchInner,
+    link: &Link,
+    wanted: &ValueLockRequest,
+    mode: LockMode,
+) -> Result<()> {
+    let many = inner.value_locks.add_and_check_limit(wanted.numbers.len());
+    if wanted.numbers.is_empty() || (many && wanted.is_locally_unique) {
         return Ok(());
     }
-    let lock_order = |mode| async move { take_numbers(inner, link, &BTreeSet::from([wanted.order]), mode).await };
-    if !wanted.confined && inner.claims.hold_order(wanted.order, many, lock_order).await? {
+    let lock_order = |mode| async move { lock_numbers(inner, link, &BTreeSet::from([wanted.index_lock]), mode).await };
+    if !wanted.is_locally_unique && inner.value_locks.lock_index(wanted.index_lock, many, lock_order).await? {
         return Ok(());
     }
-    take_numbers(inner, link, &wanted.numbers, mode).await
+    lock_numbers(inner, link, &wanted.numbers, mode).await
 }
 
 /// Locks the given lock numbers in ascending order, to avoid deadlocks.
-async fn take_numbers(inner: &Inner, link: &Link, wanted: &BTreeSet<u64>, mode: LockMode) -> Result<()> {
+async fn lock_numbers(inner: &BranchInner, link: &Link, wanted: &BTreeSet<u64>, mode: LockMode) -> Result<()> {
     let sql = format!(
         "SELECT k FROM {} FORCE INDEX (PRIMARY) WHERE k IN ({}) ORDER BY k {}",
         inner.site.system.locks,
         vec!["?"; wanted.len()].join(", "),
-        if mode == LockMode::Shared { link.flavor.shared() } else { "FOR UPDATE" }
+        if mode == LockMode::Shared { link.flavor.share_lock_clause() } else { "FOR UPDATE" }
     );
-    let rows = inner.noting_failure(link.query(&sql, numbers(wanted.iter().copied())).await)?;
+    let rows = inner.record_failure(link.query(&sql, integer_params(wanted.iter().copied())).await)?;
     if rows.len() == wanted.len() {
         return Ok(());
     }
     let table = &inner.site.system.locks;
-    inner.noting_failure(Err(Error::new(
+    inner.record_failure(Err(Error::new(
         ErrorKind::NotInPrerequisiteState,
         format!("rows are missing from lock table {table} at a MySQL site"),
     )))

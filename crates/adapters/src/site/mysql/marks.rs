@@ -3,25 +3,25 @@
 //! Invariant: a marker is written by a single statement, so a client that crashes leaves no lock on it.
 
 use super::layout::{literal, quote};
-use super::site::Shared;
+use super::site::SharedSite;
 use super::values::{number, string};
 use atoll_model::{ErrorKind, Result};
 use atoll_ports::site::StoredMark;
 
 /// Makes a statement fail quickly while a backup holds a global lock.
-const SHORT_WAITS: &str = "SET SESSION lock_wait_timeout = 1, SESSION innodb_lock_wait_timeout = 1";
+const SET_SHORT_LOCK_TIMEOUTS: &str = "SET SESSION lock_wait_timeout = 1, SESSION innodb_lock_wait_timeout = 1";
 
-fn table(site: &Shared) -> String {
+fn table(site: &SharedSite) -> String {
     format!("{}.{}", quote(&site.options.schema), quote("atoll_marks"))
 }
 
-pub(super) async fn read(site: &Shared, name: &str) -> Result<StoredMark> {
-    let link = site.control(SHORT_WAITS).await?;
-    if link.text("SELECT @@global.read_only + 0").await?.first().is_some_and(|row| number(row, 0) != 0) {
+pub(super) async fn read(site: &SharedSite, name: &str) -> Result<StoredMark> {
+    let link = site.control(SET_SHORT_LOCK_TIMEOUTS).await?;
+    if link.query_text("SELECT @@global.read_only + 0").await?.first().is_some_and(|row| number(row, 0) != 0) {
         return Ok(StoredMark::Inaccessible);
     }
     let sql = format!("SELECT mark FROM {} WHERE name = {}", table(site), literal(name));
-    match link.text(&sql).await {
+    match link.query_text(&sql).await {
         Ok(rows) => Ok(rows.first().map_or(StoredMark::Absent, |row| StoredMark::Present(string(row, 0)))),
         Err(e) if matches!(e.kind(), ErrorKind::UndefinedTable | ErrorKind::InvalidCatalog) => Ok(StoredMark::Absent),
         Err(e) if e.kind() == ErrorKind::InsufficientPrivilege => Ok(StoredMark::Inaccessible),
@@ -29,14 +29,14 @@ pub(super) async fn read(site: &Shared, name: &str) -> Result<StoredMark> {
     }
 }
 
-pub(super) async fn swap(site: &Shared, name: &str, old: Option<&str>, new: &str) -> Result<bool> {
-    let link = site.control(SHORT_WAITS).await?;
+pub(super) async fn swap(site: &SharedSite, name: &str, old: Option<&str>, new: &str) -> Result<bool> {
+    let link = site.control(SET_SHORT_LOCK_TIMEOUTS).await?;
     let (table, name, new) = (table(site), literal(name), literal(new));
     if let Some(old) = old {
         // Avoid a prepared statement, because the server may have reached its limit on them.
         link.execute(&format!("UPDATE {table} SET mark = {new} WHERE name = {name} AND mark = {}", literal(old)))
             .await?;
-        return Ok(link.text("SELECT ROW_COUNT()").await?.first().is_some_and(|row| number(row, 0) == 1));
+        return Ok(link.query_text("SELECT ROW_COUNT()").await?.first().is_some_and(|row| number(row, 0) == 1));
     }
     let database = format!("CREATE DATABASE IF NOT EXISTS {}", quote(&site.options.schema));
     let marks = format!(
@@ -51,7 +51,7 @@ pub(super) async fn swap(site: &Shared, name: &str, old: Option<&str>, new: &str
             outcome => outcome?,
         }
     }
-    match link.text(&format!("INSERT INTO {table} (name, mark) VALUES ({name}, {new})")).await {
+    match link.query_text(&format!("INSERT INTO {table} (name, mark) VALUES ({name}, {new})")).await {
         Ok(_) => Ok(true),
         Err(e) if e.kind() == ErrorKind::UniqueViolation => Ok(false),
         Err(e) if e.kind() == ErrorKind::UndefinedTable => Err(denial.unwrap_or(e)),

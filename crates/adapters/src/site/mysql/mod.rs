@@ -27,14 +27,13 @@
 //!   of a query result is buffered in memory if another operation needs the connection.
 
 mod adopt;
-mod answer;
-mod beginning;
+mod begin;
 mod branch;
-mod clash;
 mod connection;
 mod define;
 mod digest;
 mod error;
+mod introspect;
 mod layout;
 mod link;
 mod lock;
@@ -42,12 +41,13 @@ mod marks;
 mod member;
 mod options;
 mod query;
+mod read_set;
+mod results;
 mod scan;
-mod seen;
 mod site;
-mod survey;
 mod system;
 mod types;
+mod unique_violation;
 mod values;
 mod write;
 

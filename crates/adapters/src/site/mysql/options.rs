@@ -13,10 +13,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// The maximum length of an identifier on the server, in bytes.
-const NAME_LENGTH: usize = 64;
+const MAX_IDENTIFIER_BYTES: usize = 64;
 
 /// The number of prepared statements cached per connection.
-const STATEMENTS: usize = 256;
+const STATEMENT_CACHE_SIZE: usize = 256;
 
 /// The TCP keepalive time, which detects a peer that disappears without closing the connection.
 const KEEPALIVE: Duration = Duration::from_secs(15);
@@ -63,27 +63,27 @@ impl MysqlOptions {
             invalid("site option \"url\" is required for engine mysql".into())
                 .hint("OPTIONS (url 'mysql://user:password@host/database')")
         })?;
-        let wrong = |why: String| {
-            invalid(format!("site option \"url\": {why}"))
+        let invalid_url = |reason: String| {
+            invalid(format!("site option \"url\": {reason}"))
                 .hint("mysql://user:password@host:port/database?sslmode=require")
         };
-        let (tls, rest) = tls::Options::take(url).map_err(wrong)?;
-        let Url { url, encryption, connect_timeout } = Url::take(&rest).map_err(wrong)?;
+        let (tls, rest) = tls::Options::take(url).map_err(invalid_url)?;
+        let Url { url, encryption, connect_timeout } = Url::parse(&rest).map_err(invalid_url)?;
         // The driver's errors name a parameter but include nothing else from the URL.
-        let opts = Opts::from_url(&url).map_err(|e| wrong(e.to_string()))?;
+        let opts = Opts::from_url(&url).map_err(|e| invalid_url(e.to_string()))?;
         if opts.user().is_none_or(str::is_empty) {
-            return Err(wrong("user name is missing".into()));
+            return Err(invalid_url("user name is missing".into()));
         }
         let schema = match options.get("schema").map(String::as_str).or(opts.db_name()) {
             Some(name) => schema(name)?,
-            None => return Err(wrong("database name is missing".into())),
+            None => return Err(invalid_url("database name is missing".into())),
         };
-        let limits = Limits::of(options, connect_timeout)?;
+        let limits = Limits::from_options(options, connect_timeout)?;
         Ok(MysqlOptions { opts: defaults(opts), tls, encryption, schema, limits })
     }
 
     /// Returns the driver options for an unencrypted connection.
-    pub(super) fn plain(&self) -> Opts {
+    pub(super) fn unencrypted(&self) -> Opts {
         OptsBuilder::from_opts(self.opts.clone()).ssl_opts(None::<SslOpts>).into()
     }
 
@@ -121,33 +121,33 @@ struct Url {
 }
 
 impl Url {
-    fn take(url: &str) -> Result<Self, String> {
+    fn parse(url: &str) -> Result<Self, String> {
         let (head, query) = url.split_once('?').unwrap_or((url, ""));
         let head = match head.split_once("://") {
             Some(("mysql" | "mariadb", rest)) => format!("mysql://{rest}"),
             _ => return Err("URL must start with mysql://".into()),
         };
-        let mut taken = Url { url: head, encryption: Encryption::IfPossible, connect_timeout: None };
+        let mut parsed = Url { url: head, encryption: Encryption::IfPossible, connect_timeout: None };
         let mut separator = '?';
         for parameter in query.split('&').filter(|p| !p.is_empty()) {
             match parameter.split_once('=') {
-                Some(("sslmode", "disable")) => taken.encryption = Encryption::Never,
-                Some(("sslmode", "prefer")) => taken.encryption = Encryption::IfPossible,
-                Some(("sslmode", "require")) => taken.encryption = Encryption::Always,
+                Some(("sslmode", "disable")) => parsed.encryption = Encryption::Never,
+                Some(("sslmode", "prefer")) => parsed.encryption = Encryption::IfPossible,
+                Some(("sslmode", "require")) => parsed.encryption = Encryption::Always,
                 Some(("sslmode", _)) => return Err("sslmode must be disable, prefer, require or verify-full".into()),
                 Some(("connect_timeout", seconds)) => {
                     let seconds =
                         seconds.parse().map_err(|_| "connect_timeout must be a number of seconds".to_owned())?;
-                    taken.connect_timeout = Some(Duration::from_secs(seconds));
+                    parsed.connect_timeout = Some(Duration::from_secs(seconds));
                 }
                 _ => {
-                    taken.url.push(separator);
-                    taken.url.push_str(parameter);
+                    parsed.url.push(separator);
+                    parsed.url.push_str(parameter);
                     separator = '&';
                 }
             }
         }
-        Ok(taken)
+        Ok(parsed)
     }
 }
 
@@ -170,13 +170,13 @@ fn defaults(opts: Opts) -> Opts {
         .prefer_socket(false)
         // Count matched rows as affected, even if an update does not change them.
         .client_found_rows(true)
-        .stmt_cache_size(STATEMENTS)
+        .stmt_cache_size(STATEMENT_CACHE_SIZE)
         .tcp_keepalive(Some(KEEPALIVE))
         .into()
 }
 
 fn schema(name: &str) -> Result<String> {
-    if name.is_empty() || name.len() > NAME_LENGTH || name.contains('\0') || name.ends_with(' ') {
+    if name.is_empty() || name.len() > MAX_IDENTIFIER_BYTES || name.contains('\0') || name.ends_with(' ') {
         return Err(invalid(format!("site option \"schema\": {name:?} is not a valid database name")));
     }
     Ok(name.to_owned())
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_and_values() -> Result<()> {
+    fn parses_defaults_and_explicit_values() -> Result<()> {
         let options = parse(&[("url", "mysql://app:s3cret@10.0.0.7/ddbs2")])?;
         assert_eq!((options.limits.pool_size, options.schema.as_str()), (10, "ddbs2"));
         assert_eq!(options.address(), "10.0.0.7:3306/ddbs2");
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_invalid_option() {
         let url = ("url", "mysql://app:s3cret@h/d");
         for (options, named) in [
             (&[][..], "\"url\""),

@@ -4,7 +4,7 @@
 //!
 //! * Text in tables that Atoll created, and in keys, has a binary collation (`types`). Other text may have any
 //!   collation, so it is compared with `CAST(… AS BINARY)`. Padding and case folding never apply.
-//! * The server sorts and groups by only the first [`SORTED`] bytes. Text of unbounded length is therefore grouped by
+//! * The server sorts and groups by only the first [`MAX_SORT_LENGTH`] bytes. Text of unbounded length is therefore grouped by
 //!   its SHA-256, and sorting by it is rejected.
 //! * The server sorts NULLs first. Where they must come last, `x IS NULL` is added as a preceding sort key.
 //! * The server uses 64-bit integer arithmetic. Narrower results are shifted to the 64-bit limits, so that the server
@@ -19,14 +19,14 @@
 //!
 //! Invariant: a query either returns the result that Atoll's executor would compute, or fails.
 
-use super::connection::SORTED;
+use super::connection::MAX_SORT_LENGTH;
 use super::layout::{Layout, hexadecimal, literal};
-use super::types::{self, confinement};
+use super::types::{self, index_length_limit};
 use super::values::encode;
 use crate::site::columns;
-use crate::site::orders;
+use crate::site::index_columns;
 use crate::site::predicate::has_more_digits;
-use crate::site::select::{Spelling, comparison, one_copy_each, operation};
+use crate::site::select::{SqlWriter, check_single_replica_sources, comparison, operation};
 use arrow_schema::SchemaRef;
 use atoll_model::{Error, Result, SqlType, UNCONSTRAINED_SCALE, Value, text};
 use atoll_ports::query::{Aggregate, Arithmetic, Comparison, Output, SiteExpr, SiteQuery, SortKey, SourceJoin};
@@ -35,7 +35,7 @@ use mysql_async::Value as Wire;
 use std::sync::Arc;
 
 /// The maximum size in bytes of a character or its sort weight.
-const CHARACTER: usize = 4;
+const MAX_CHARACTER_BYTES: usize = 4;
 
 /// The maximum scale of a decimal.
 const MAX_SCALE: i32 = 30;
@@ -45,8 +45,8 @@ const MAX_TABLES: usize = 61;
 
 /// The number of nine-digit words in the server's decimal arithmetic. The integer and fractional parts use separate
 /// words.
-const WORDS: i32 = 9;
-const WORD: i32 = 9;
+const MAX_DECIMAL_WORDS: i32 = 9;
+const DIGITS_PER_WORD: i32 = 9;
 
 /// A pushed-down query and the layouts of its tables.
 #[derive(Clone)]
@@ -61,13 +61,13 @@ pub(super) struct Statement {
 impl Statement {
     /// Creates a statement for a query. `layout` returns the layout of each replica.
     pub(super) fn new(query: &SiteQuery, layout: impl Fn(&Replica) -> Result<Arc<Layout>>) -> Result<Self> {
-        one_copy_each(query)?;
+        check_single_replica_sources(query)?;
         let layouts = query.sources.iter().map(|source| layout(&source.replica)).collect::<Result<Vec<_>>>()?;
         if layouts.is_empty() {
             return Err(Error::internal("query has no source table"));
         }
         if layouts.len() > MAX_TABLES {
-            return refused(format!("a join of more than {MAX_TABLES} tables"));
+            return not_pushable(format!("a join of more than {MAX_TABLES} tables"));
         }
         let outputs = query.outputs.iter();
         Ok(Statement {
@@ -84,7 +84,7 @@ impl Statement {
     }
 
     /// Returns true if each result row corresponds to table rows, not to a group or a count.
-    pub(super) fn shows_rows(&self) -> bool {
+    pub(super) fn returns_table_rows(&self) -> bool {
         self.query.group.is_none() && !self.types.is_empty()
     }
 
@@ -99,34 +99,35 @@ impl Statement {
     /// Returns the SQL text. If `whole` is true, all columns of the tables follow the result columns. `clause` is the
     /// locking clause.
     pub(super) fn sql(&self, whole: bool, clause: &str) -> Result<String> {
-        let mut writer = Writer { layouts: &self.layouts, query: &self.query, keys: vec![], by_name: false };
-        let mut more = vec![];
+        let mut writer = Writer { layouts: &self.layouts, query: &self.query, keys: vec![], use_aliases: false };
+        let mut extra_columns = vec![];
         if whole {
             for (source, layout) in self.layouts.iter().enumerate() {
-                more.extend((0..layout.table.columns.len()).map(|at| format!("s{source}.{}", layout.column(at))));
+                extra_columns
+                    .extend((0..layout.table.columns.len()).map(|at| format!("s{source}.{}", layout.column(at))));
             }
         }
         match self.query.group.as_deref() {
             // Adding an aggregate makes all rows one group.
-            Some([]) => more.push("count(*)".into()),
+            Some([]) => extra_columns.push("count(*)".into()),
             // HAVING may refer to grouping columns and select-list aliases, but not to expressions over other columns.
             Some(keys) if !self.query.having.is_empty() => {
                 for (at, key) in keys.iter().enumerate() {
                     let name = format!("atoll_k{at}");
-                    more.push(format!("{} AS {name}", writer.expr(key)?));
+                    extra_columns.push(format!("{} AS {name}", writer.expr(key)?));
                     writer.keys.push((key.clone(), name));
                 }
             }
             _ => {}
         }
         let clause = if clause.is_empty() { String::new() } else { format!(" {clause}") };
-        writer.select(&self.query, &more, &clause)
+        writer.select(&self.query, &extra_columns, &clause)
     }
 }
 
 /// Returns the error for a construct that cannot be pushed down and is left to Atoll's executor.
-fn refused<T>(what: impl std::fmt::Display) -> Result<T> {
-    Err(Error::unsupported(format!("{what} is not supported at a MySQL site")))
+fn not_pushable<T>(construct: impl std::fmt::Display) -> Result<T> {
+    Err(Error::unsupported(format!("{construct} is not supported at a MySQL site")))
 }
 
 struct Writer<'a> {
@@ -135,7 +136,7 @@ struct Writer<'a> {
     /// The grouping expressions and their aliases for use in HAVING.
     keys: Vec<(SiteExpr, String)>,
     /// True if grouping expressions are written as their aliases.
-    by_name: bool,
+    use_aliases: bool,
 }
 
 impl Writer<'_> {
@@ -147,7 +148,7 @@ impl Writer<'_> {
         Ok(layout)
     }
 
-    fn plain(&self, source: usize, position: usize) -> Result<String> {
+    fn qualified_column(&self, source: usize, position: usize) -> Result<String> {
         Ok(format!("s{source}.{}", self.layout(source)?.column(position)))
     }
 
@@ -155,7 +156,7 @@ impl Writer<'_> {
     fn is_exact(&self, source: usize, position: usize) -> Result<bool> {
         let layout = self.layout(source)?;
         // The collations of an adopted table's key and index columns were verified at adoption.
-        Ok(!layout.is_collated(position) || orders::all(&layout.table)?.concat().contains(&position))
+        Ok(!layout.is_collated(position) || index_columns::all(&layout.table)?.concat().contains(&position))
     }
 
     /// Returns true if the server treats the expression as a character string in Atoll's collation, not as a binary
@@ -163,31 +164,31 @@ impl Writer<'_> {
     fn has_characters(&self, expr: &SiteExpr) -> Result<bool> {
         match expr {
             SiteExpr::Column { source, position, .. } => self.is_exact(*source, *position),
-            SiteExpr::Value(_, Value::Text(text)) => Ok(is_plain(text)),
+            SiteExpr::Value(_, Value::Text(text)) => Ok(is_quotable(text)),
             _ => alternatives(expr).into_iter().try_fold(true, |all, e| Ok(all && self.has_characters(e)?)),
         }
     }
 
     /// Returns the maximum size in bytes of the expression's sort key, if it is known.
-    fn weight(&self, expr: &SiteExpr) -> Result<Option<usize>> {
+    fn max_sort_key_bytes(&self, expr: &SiteExpr) -> Result<Option<usize>> {
         Ok(match expr {
             SiteExpr::Column { source, position, ty } => {
                 let layout = self.layout(*source)?;
-                let confined = if layout.adopted { None } else { confinement(&layout.table, *position)? };
+                let confined = if layout.adopted { None } else { index_length_limit(&layout.table, *position)? };
                 match (ty, confined) {
-                    (SqlType::Varchar(Some(n)), _) => Some(*n as usize * CHARACTER),
-                    (SqlType::Text | SqlType::Varchar(None), Some(n)) => Some(n * CHARACTER),
+                    (SqlType::Varchar(Some(n)), _) => Some(*n as usize * MAX_CHARACTER_BYTES),
+                    (SqlType::Text | SqlType::Varchar(None), Some(n)) => Some(n * MAX_CHARACTER_BYTES),
                     (SqlType::Bytea, Some(n)) => Some(n),
                     (SqlType::Text | SqlType::Varchar(None) | SqlType::Bytea, None) => None,
                     _ => Some(0),
                 }
             }
-            SiteExpr::Value(_, Value::Text(text)) => Some(text.chars().count() * CHARACTER),
+            SiteExpr::Value(_, Value::Text(text)) => Some(text.chars().count() * MAX_CHARACTER_BYTES),
             SiteExpr::Value(_, Value::Bytea(bytes)) => Some(bytes.len()),
             _ => {
                 let mut largest = Some(0);
                 for part in alternatives(expr) {
-                    largest = largest.zip(self.weight(part)?).map(|(a, b): (usize, usize)| a.max(b));
+                    largest = largest.zip(self.max_sort_key_bytes(part)?).map(|(a, b): (usize, usize)| a.max(b));
                 }
                 largest
             }
@@ -196,7 +197,7 @@ impl Writer<'_> {
 
     /// Returns true if the server uses the entire value for sorting and grouping.
     fn is_sorted_whole(&self, expr: &SiteExpr) -> Result<bool> {
-        Ok(self.weight(expr)?.is_some_and(|weight| weight <= SORTED))
+        Ok(self.max_sort_key_bytes(expr)?.is_some_and(|weight| weight <= MAX_SORT_LENGTH))
     }
 
     fn may_be_null(&self, expr: &SiteExpr) -> Result<bool> {
@@ -208,14 +209,14 @@ impl Writer<'_> {
 
     /// Writes a text expression as a character string, so that it is matched character by character.
     fn characters(&self, expr: &SiteExpr) -> Result<String> {
-        let written = self.expr(expr)?;
+        let sql = self.expr(expr)?;
         // Both servers have this collation. Its padding does not affect LIKE.
         let exact = self.has_characters(expr)?;
-        Ok(if exact { written } else { format!("CONVERT({written} USING utf8mb4) COLLATE utf8mb4_bin") })
+        Ok(if exact { sql } else { format!("CONVERT({sql} USING utf8mb4) COLLATE utf8mb4_bin") })
     }
 }
 
-impl Spelling for Writer<'_> {
+impl SqlWriter for Writer<'_> {
     const UNLIMITED: &'static str = " LIMIT 18446744073709551615";
 
     fn relation(&self, source: usize) -> Result<&str> {
@@ -223,10 +224,10 @@ impl Spelling for Writer<'_> {
     }
 
     fn column(&self, source: usize, position: usize) -> Result<String> {
-        let plain = self.plain(source, position)?;
+        let plain = self.qualified_column(source, position)?;
         let layout = self.layout(source)?;
         Ok(match layout.ty(position) {
-            ty if !is_computed_with(ty) => return refused(format!("an expression on type {ty}")),
+            ty if !supports_expressions(ty) => return not_pushable(format!("an expression on type {ty}")),
             // Force an overflow error for any value other than 0 or 1.
             SqlType::Bool if layout.adopted => {
                 format!(
@@ -241,8 +242,8 @@ impl Spelling for Writer<'_> {
     }
 
     fn constant(&self, ty: &SqlType, value: &Value) -> Result<String> {
-        if !is_computed_with(ty) {
-            return refused(format!("a constant of type {ty}"));
+        if !supports_expressions(ty) {
+            return not_pushable(format!("a constant of type {ty}"));
         }
         Ok(match value {
             Value::Null => "NULL".into(),
@@ -254,14 +255,16 @@ impl Spelling for Writer<'_> {
             Value::Int8(n) => n.to_string(),
             Value::Float4(v) if v.is_finite() => format!("{:e}", f64::from(*v)),
             Value::Float8(v) if v.is_finite() => format!("{v:e}"),
-            Value::Float4(_) | Value::Float8(_) => return refused("infinity"),
+            Value::Float4(_) | Value::Float8(_) => return not_pushable("infinity"),
             Value::Numeric(unscaled, scale) => decimal(*unscaled, *scale)?,
             Value::Text(text) if *ty == SqlType::Uuid => literal(&text::parse_uuid(text)?),
-            Value::Text(text) if is_plain(text) => literal(text),
+            Value::Text(text) if is_quotable(text) => literal(text),
             Value::Text(text) => hexadecimal(text.as_bytes()),
             Value::Bytea(bytes) => hexadecimal(bytes),
-            Value::Date(_) | Value::Time(_) | Value::Timestamp(_) | Value::TimestampTz(_) => moment(ty, value)?,
-            Value::Array(_) => return refused("an array constant"),
+            Value::Date(_) | Value::Time(_) | Value::Timestamp(_) | Value::TimestampTz(_) => {
+                temporal_literal(ty, value)?
+            }
+            Value::Array(_) => return not_pushable("an array constant"),
         })
     }
 
@@ -271,71 +274,71 @@ impl Spelling for Writer<'_> {
             | (SiteExpr::Value(_, value), SiteExpr::Column { ty, .. })
                 if has_more_digits(ty, value) =>
             {
-                refused("a time value with more fractional digits than its column")
+                not_pushable("a time value with more fractional digits than its column")
             }
             _ => Ok(()),
         }
     }
 
-    fn compare(&self, how: Comparison, left: &SiteExpr, right: &SiteExpr) -> Result<String> {
-        if how == Comparison::Equal {
+    fn compare(&self, operator: Comparison, left: &SiteExpr, right: &SiteExpr) -> Result<String> {
+        if operator == Comparison::Equal {
             self.check_equality(left, right)?;
         }
-        Ok(format!("({} {} {})", self.expr(left)?, comparison(how), self.expr(right)?))
+        Ok(format!("({} {} {})", self.expr(left)?, comparison(operator), self.expr(right)?))
     }
 
     fn like(&self, value: &SiteExpr, pattern: &SiteExpr) -> Result<String> {
         match pattern {
             SiteExpr::Value(_, Value::Null) => {}
             SiteExpr::Value(_, Value::Text(text)) if ends_escaped(text) => {
-                return refused("a pattern that ends with a backslash");
+                return not_pushable("a pattern that ends with a backslash");
             }
             SiteExpr::Value(_, Value::Text(_)) => {}
-            _ => return refused("LIKE with a pattern that is not a constant"),
+            _ => return not_pushable("LIKE with a pattern that is not a constant"),
         }
         Ok(format!("({} LIKE {} ESCAPE X'5C')", self.characters(value)?, self.characters(pattern)?))
     }
 
-    fn arithmetic(&self, how: Arithmetic, left: &SiteExpr, right: &SiteExpr, ty: &SqlType) -> Result<String> {
-        let written = format!("({} {} {})", self.expr(left)?, operation(how), self.expr(right)?);
+    fn arithmetic(&self, operator: Arithmetic, left: &SiteExpr, right: &SiteExpr, ty: &SqlType) -> Result<String> {
+        let sql = format!("({} {} {})", self.expr(left)?, operation(operator), self.expr(right)?);
         Ok(match ty {
-            SqlType::Int2 => confined(&written, i64::from(i16::MAX)),
-            SqlType::Int4 => confined(&written, i64::from(i32::MAX)),
-            SqlType::Int8 => written,
+            SqlType::Int2 => with_overflow_check(&sql, i64::from(i16::MAX)),
+            SqlType::Int4 => with_overflow_check(&sql, i64::from(i32::MAX)),
+            SqlType::Int8 => sql,
             SqlType::Numeric(_) => {
-                if how == Arithmetic::Multiply {
+                if operator == Arithmetic::Multiply {
                     check_product(&left.ty(), &right.ty())?;
                 }
-                written
+                sql
             }
-            ty => return refused(format!("arithmetic on type {ty}")),
+            ty => return not_pushable(format!("arithmetic on type {ty}")),
         })
     }
 
     fn widen(&self, value: &SiteExpr, ty: &SqlType) -> Result<String> {
-        let written = self.expr(value)?;
+        let sql = self.expr(value)?;
         Ok(match ty {
-            SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => written,
-            SqlType::Float8 => format!("CAST({written} AS DOUBLE)"),
+            SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => sql,
+            SqlType::Float8 => format!("CAST({sql} AS DOUBLE)"),
             SqlType::Numeric(_) => {
-                let (precision, scale) = digits(ty);
+                let (precision, scale) = precision_and_scale(ty);
                 if !(0..=MAX_SCALE).contains(&scale) {
-                    return refused(format!("a value of type {ty}"));
+                    return not_pushable(format!("a value of type {ty}"));
                 }
-                format!("CAST({written} AS DECIMAL({precision},{scale}))")
+                format!("CAST({sql} AS DECIMAL({precision},{scale}))")
             }
-            ty => return refused(format!("a cast to {ty}")),
+            ty => return not_pushable(format!("a cast to {ty}")),
         })
     }
 
     fn aggregate(&self, function: Aggregate, argument: Option<&SiteExpr>, distinct: bool) -> Result<String> {
         // Select-list aliases are not visible inside an aggregate.
-        let inner = Writer { keys: vec![], by_name: false, ..*self };
+        let inner = Writer { keys: vec![], use_aliases: false, ..*self };
         let Some(argument) = argument else { return Ok("count(*)".into()) };
         Ok(match function {
             Aggregate::Count if distinct => format!("count(DISTINCT {})", inner.group_key(argument)?),
-            Aggregate::Count => format!("count({})", inner.presence(argument)?),
-            Aggregate::Sum if distinct => return refused("sum(DISTINCT ...)"),
+            Aggregate::Count => format!("count({})", inner.null_test_operand(argument)?),
+            Aggregate::Sum if distinct => return not_pushable("sum(DISTINCT ...)"),
             Aggregate::Sum => format!("sum({})", inner.expr(argument)?),
             Aggregate::Min | Aggregate::Every => format!("min({})", inner.expr(argument)?),
             Aggregate::Max | Aggregate::Any => format!("max({})", inner.expr(argument)?),
@@ -344,28 +347,28 @@ impl Spelling for Writer<'_> {
 
     fn output(&self, output: &Output) -> Result<String> {
         if let SiteExpr::Column { source, position, .. } = &output.expr {
-            return self.plain(*source, *position);
+            return self.qualified_column(*source, *position);
         }
-        let written = self.expr(&output.expr)?;
+        let sql = self.expr(&output.expr)?;
         Ok(match output.ty {
-            SqlType::Date => format!("CAST({written} AS DATE)"),
-            SqlType::Time(_) => format!("CAST({written} AS TIME(6))"),
-            SqlType::Timestamp(_) | SqlType::TimestampTz(_) => format!("CAST({written} AS DATETIME(6))"),
-            _ => written,
+            SqlType::Date => format!("CAST({sql} AS DATE)"),
+            SqlType::Time(_) => format!("CAST({sql} AS TIME(6))"),
+            SqlType::Timestamp(_) | SqlType::TimestampTz(_) => format!("CAST({sql} AS DATETIME(6))"),
+            _ => sql,
         })
     }
 
     fn sort_key(&self, key: &SortKey) -> Result<String> {
         if !self.is_sorted_whole(&key.expr)? {
-            return refused(format!("sorting by {} values of unbounded length", key.expr.ty()));
+            return not_pushable(format!("sorting by {} values of unbounded length", key.expr.ty()));
         }
-        let written = self.expr(&key.expr)?;
+        let sql = self.expr(&key.expr)?;
         let direction = if key.descending { " DESC" } else { "" };
         // The server sorts NULLs first in ascending order and last in descending order.
         Ok(if key.nulls_first == key.descending && self.may_be_null(&key.expr)? {
-            format!("{written} IS NULL{direction}, {written}{direction}")
+            format!("{sql} IS NULL{direction}, {sql}{direction}")
         } else {
-            format!("{written}{direction}")
+            format!("{sql}{direction}")
         })
     }
 
@@ -375,25 +378,25 @@ impl Spelling for Writer<'_> {
 
     fn group_key(&self, key: &SiteExpr) -> Result<String> {
         if matches!(key.ty(), SqlType::Float4 | SqlType::Float8) {
-            return refused("grouping by floating-point values");
+            return not_pushable("grouping by floating-point values");
         }
-        let written = self.expr(key)?;
-        Ok(if self.is_sorted_whole(key)? { written } else { format!("sha2({written}, 256)") })
+        let sql = self.expr(key)?;
+        Ok(if self.is_sorted_whole(key)? { sql } else { format!("sha2({sql}, 256)") })
     }
 
     fn having(&self, condition: &SiteExpr) -> Result<String> {
-        Writer { keys: self.keys.clone(), by_name: true, ..*self }.expr(condition)
+        Writer { keys: self.keys.clone(), use_aliases: true, ..*self }.expr(condition)
     }
 
-    fn presence(&self, value: &SiteExpr) -> Result<String> {
+    fn null_test_operand(&self, value: &SiteExpr) -> Result<String> {
         match value {
-            SiteExpr::Column { source, position, .. } if !self.by_name => self.plain(*source, *position),
+            SiteExpr::Column { source, position, .. } if !self.use_aliases => self.qualified_column(*source, *position),
             value => self.expr(value),
         }
     }
 
-    fn named(&self, expr: &SiteExpr) -> Option<&str> {
-        self.keys.iter().filter(|_| self.by_name).find(|(key, _)| key == expr).map(|(_, name)| name.as_str())
+    fn alias(&self, expr: &SiteExpr) -> Option<&str> {
+        self.keys.iter().filter(|_| self.use_aliases).find(|(key, _)| key == expr).map(|(_, name)| name.as_str())
     }
 }
 
@@ -412,7 +415,7 @@ fn alternatives(expr: &SiteExpr) -> Vec<&SiteExpr> {
 }
 
 /// Returns true if the server can compute with the type as Atoll does, and does not merely store it.
-fn is_computed_with(ty: &SqlType) -> bool {
+fn supports_expressions(ty: &SqlType) -> bool {
     !matches!(
         ty,
         SqlType::Char(_) | SqlType::Json | SqlType::Jsonb | SqlType::Array(_) | SqlType::Interval | SqlType::Inet
@@ -420,7 +423,7 @@ fn is_computed_with(ty: &SqlType) -> bool {
 }
 
 /// Returns true if the text can be written as a quoted literal.
-fn is_plain(text: &str) -> bool {
+fn is_quotable(text: &str) -> bool {
     !text.contains(['\\', '\0'])
 }
 
@@ -432,15 +435,15 @@ fn ends_escaped(pattern: &str) -> bool {
 /// Formats a decimal literal. It always has a decimal point, so that the server does not parse it as an integer.
 fn decimal(unscaled: i128, scale: i8) -> Result<String> {
     if !(0..=MAX_SCALE).contains(&i32::from(scale)) {
-        return refused(format!("a number of scale {scale}"));
+        return not_pushable(format!("a number of scale {scale}"));
     }
-    let mut written = Vec::new();
-    text::write_numeric(unscaled, scale, Some(scale), &mut written);
-    let written = String::from_utf8_lossy(&written).into_owned();
-    Ok(if scale == 0 { format!("{written}.0") } else { written })
+    let mut sql = Vec::new();
+    text::write_numeric(unscaled, scale, Some(scale), &mut sql);
+    let sql = String::from_utf8_lossy(&sql).into_owned();
+    Ok(if scale == 0 { format!("{sql}.0") } else { sql })
 }
 
-fn moment(ty: &SqlType, value: &Value) -> Result<String> {
+fn temporal_literal(ty: &SqlType, value: &Value) -> Result<String> {
     Ok(match encode(ty, value)? {
         Wire::Date(year, month, day, ..) if *ty == SqlType::Date => format!("DATE'{year:04}-{month:02}-{day:02}'"),
         Wire::Date(year, month, day, hour, minute, second, micros) => {
@@ -449,18 +452,18 @@ fn moment(ty: &SqlType, value: &Value) -> Result<String> {
         Wire::Time(_, days, hour, minute, second, micros) => {
             format!("TIME'{:02}:{minute:02}:{second:02}.{micros:06}'", days * 24 + u32::from(hour))
         }
-        _ => return refused(format!("a constant of type {ty}")),
+        _ => return not_pushable(format!("a constant of type {ty}")),
     })
 }
 
 /// Wraps a 64-bit expression so that the server raises an overflow error if its value is outside `-max - 1..=max`.
-fn confined(written: &str, most: i64) -> String {
-    let shift = i64::MAX - most;
-    format!("({written} + {shift} - {shift} - {shift} + {shift})")
+fn with_overflow_check(sql: &str, max: i64) -> String {
+    let shift = i64::MAX - max;
+    format!("({sql} + {shift} - {shift} - {shift} + {shift})")
 }
 
 /// Returns the precision and scale of a numeric type.
-fn digits(ty: &SqlType) -> (i32, i32) {
+fn precision_and_scale(ty: &SqlType) -> (i32, i32) {
     match ty {
         SqlType::Int2 => (5, 0),
         SqlType::Int4 => (10, 0),
@@ -472,12 +475,12 @@ fn digits(ty: &SqlType) -> (i32, i32) {
 
 /// Checks that the server can compute the product exactly.
 fn check_product(left: &SqlType, right: &SqlType) -> Result<()> {
-    let words = |digits: i32| (digits + WORD - 1) / WORD;
+    let words = |digits: i32| (digits + DIGITS_PER_WORD - 1) / DIGITS_PER_WORD;
     let needed = |(precision, scale): (i32, i32)| words(precision - scale) + words(scale);
-    let (left, right) = (digits(left), digits(right));
+    let (left, right) = (precision_and_scale(left), precision_and_scale(right));
     let scales = left.1.min(right.1) >= 0 && left.1 + right.1 <= MAX_SCALE;
-    if scales && needed(left) + needed(right) <= WORDS {
+    if scales && needed(left) + needed(right) <= MAX_DECIMAL_WORDS {
         return Ok(());
     }
-    refused("multiplication at this precision")
+    not_pushable("multiplication at this precision")
 }

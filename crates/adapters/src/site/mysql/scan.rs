@@ -11,10 +11,10 @@
 //!
 //! Invariant: a scan sees one snapshot, and none of the writes that the transaction makes after the scan starts.
 
-use super::branch::{Inner, Reading};
+use super::branch::{BranchInner, ScanMode};
 use super::layout::Layout;
 use super::link::Link;
-use super::seen::{key_number, number_of};
+use super::read_set::{key_hash, row_hash};
 use super::values::{Params, decode, decode_row, number};
 use crate::site::columns::{self, Batch};
 use crate::site::locks::concurrent_update;
@@ -31,17 +31,17 @@ use std::sync::Arc;
 use tokio::task::JoinHandle;
 
 /// The number of rows in the first page. Later pages are sized from the average row size.
-const FIRST_PORTION: usize = 1000;
-const LAST_PORTION: usize = 65_536;
+const FIRST_PAGE_ROWS: usize = 1000;
+const MAX_PAGE_ROWS: usize = 65_536;
 
 /// The target size of a page in bytes.
-pub(super) const PORTION: usize = 4 << 20;
+pub(super) const PAGE_BYTES: usize = 4 << 20;
 
 /// The maximum number of bytes that a scan buffers at once.
 pub(super) const MAX_BUFFERED: usize = 256 << 20;
 
 /// Returns the row with the given key.
-pub(super) async fn get(inner: &Arc<Inner>, layout: &Layout, key: &[Value]) -> Result<Option<Row>> {
+pub(super) async fn get(inner: &Arc<BranchInner>, layout: &Layout, key: &[Value]) -> Result<Option<Row>> {
     if key.len() != layout.key.len() || key.iter().any(Value::is_null) {
         return Ok(None);
     }
@@ -50,17 +50,19 @@ pub(super) async fn get(inner: &Arc<Inner>, layout: &Layout, key: &[Value]) -> R
         return Ok(None);
     }
     let (link, reading) = inner.reader(&[layout]).await?;
-    let sql = format!("SELECT {} FROM {} WHERE {}", layout.columns, layout.relation, layout.equal(&layout.key));
+    let sql =
+        format!("SELECT {} FROM {} WHERE {}", layout.columns, layout.relation, layout.equality_condition(&layout.key));
     let params = || Params::of(layout.key.iter().map(|at| layout.ty(*at)).zip(key));
-    let rows = inner.noting_failure(link.query(&sql, params()?).await)?;
+    let rows = inner.record_failure(link.query(&sql, params()?).await)?;
     if inner.locks_reads() {
-        let locked = inner.noting_failure(link.query(&format!("{sql} {}", link.flavor.shared()), params()?).await)?;
-        inner.noting_failure(agree(rows.first().map(wire), locked.first().map(wire)))?;
+        let locked =
+            inner.record_failure(link.query(&format!("{sql} {}", link.flavor.share_lock_clause()), params()?).await)?;
+        inner.record_failure(check_reads_match(rows.first().map(wire), locked.first().map(wire)))?;
     }
     let row = rows.into_iter().next().map(|row| decode_row(row, layout.types())).transpose();
-    let row = inner.noting_failure(row)?;
-    if reading == Reading::AtOnce {
-        inner.seen.lock().saw(key_number(layout.fragment, key), row.as_ref().map(number_of));
+    let row = inner.record_failure(row)?;
+    if reading == ScanMode::SingleStatement {
+        inner.seen.lock().record_read(key_hash(layout.fragment, key), row.as_ref().map(row_hash));
     }
     Ok(row)
 }
@@ -71,19 +73,19 @@ fn wire(row: &mysql_async::Row) -> Vec<Option<&mysql_async::Value>> {
 }
 
 /// Fails with a serialization error if the snapshot read and the locking read differ.
-pub(super) fn agree<T: PartialEq>(seen: T, locked: T) -> Result<()> {
+pub(super) fn check_reads_match<T: PartialEq>(seen: T, locked: T) -> Result<()> {
     if seen == locked { Ok(()) } else { Err(concurrent_update()) }
 }
 
 /// Streams the rows of a range.
-pub(super) fn scan(inner: Arc<Inner>, layout: Arc<Layout>, request: ScanRequest) -> Result<BatchStream> {
+pub(super) fn scan(inner: Arc<BranchInner>, layout: Arc<Layout>, request: ScanRequest) -> Result<BatchStream> {
     let plan = Plan::new(layout, request)?;
-    Ok(stream::once(undisturbed(open(inner, plan))).try_flatten().boxed())
+    Ok(stream::once(run_to_completion(open(inner, plan))).try_flatten().boxed())
 }
 
 /// Runs `work` in a separate task, so that it completes even if the caller is cancelled. Otherwise a partially read
 /// result would remain on the connection.
-pub(super) async fn undisturbed<T: Send + 'static>(
+pub(super) async fn run_to_completion<T: Send + 'static>(
     work: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {
     tokio::spawn(work).await.map_err(|e| Error::internal(format!("task for a site request failed: {e}")))?
@@ -100,7 +102,7 @@ struct Plan {
 }
 
 /// The columns that a statement fetches, and the positions of the output, sort and key columns among them.
-struct Shape {
+struct Projection {
     fetched: Vec<usize>,
     wanted: Vec<usize>,
     order: Vec<usize>,
@@ -109,7 +111,7 @@ struct Shape {
 
 impl Plan {
     fn new(layout: Arc<Layout>, request: ScanRequest) -> Result<Self> {
-        let mut order = layout.order(request.index)?;
+        let mut order = layout.index_positions(request.index)?;
         let rest: Vec<usize> = layout.key.iter().copied().filter(|at| !order.contains(at)).collect();
         order.extend(rest);
         Ok(Plan {
@@ -126,7 +128,7 @@ impl Plan {
     }
 
     /// Chooses the columns to fetch. `all` fetches every column, which recording rows requires.
-    fn shape(&self, all: bool) -> Shape {
+    fn projection(&self, all: bool) -> Projection {
         let mut fetched =
             if all { (0..self.layout.table.columns.len()).collect() } else { self.request.columns.clone() };
         for at in &self.order {
@@ -135,13 +137,13 @@ impl Plan {
             }
         }
         // `fetched` now contains every required column.
-        let places = |positions: &[usize]| -> Vec<usize> {
+        let offsets = |positions: &[usize]| -> Vec<usize> {
             positions.iter().filter_map(|at| fetched.iter().position(|f| f == at)).collect()
         };
-        Shape {
-            wanted: places(&self.request.columns),
-            order: places(&self.order),
-            key: places(&self.layout.key),
+        Projection {
+            wanted: offsets(&self.request.columns),
+            order: offsets(&self.order),
+            key: offsets(&self.layout.key),
             fetched,
         }
     }
@@ -156,9 +158,9 @@ impl Plan {
         range
     }
 
-    fn sql(&self, shape: &Shape, read: &Read<'_>, clause: &str) -> Result<(String, Params)> {
+    fn sql(&self, projection: &Projection, read: &FetchRequest<'_>, clause: &str) -> Result<(String, Params)> {
         let layout = &*self.layout;
-        let (condition, values) = Condition::of_range(layout, &self.order, &self.range(read.last));
+        let (condition, values) = Condition::for_range(layout, &self.order, &self.range(read.last));
         let direction = if self.request.reverse { " DESC" } else { "" };
         let order = self.order.iter().map(|at| {
             let column = layout.column(*at);
@@ -169,7 +171,7 @@ impl Plan {
         });
         let sql = format!(
             "SELECT {} FROM {}{condition} ORDER BY {}{}",
-            layout.list(&shape.fetched),
+            layout.list(&projection.fetched),
             layout.relation,
             order.collect::<Vec<_>>().join(", "),
             read.limit.map(|n| format!(" LIMIT {n}")).unwrap_or_default()
@@ -179,7 +181,7 @@ impl Plan {
 
     fn count_sql(&self, clause: &str) -> Result<(String, Params)> {
         let relation = &self.layout.relation;
-        let (condition, values) = Condition::of_range(&*self.layout, &self.order, &self.request.range);
+        let (condition, values) = Condition::for_range(&*self.layout, &self.order, &self.request.range);
         let sql = match self.request.limit {
             None => format!("SELECT COUNT(*) FROM {relation}{condition} {clause}"),
             Some(n) => format!("SELECT COUNT(*) FROM (SELECT 1 FROM {relation}{condition} LIMIT {n} {clause}) t"),
@@ -188,7 +190,7 @@ impl Plan {
     }
 }
 
-async fn open(inner: Arc<Inner>, plan: Plan) -> Result<BatchStream> {
+async fn open(inner: Arc<BranchInner>, plan: Plan) -> Result<BatchStream> {
     let (link, reading) = inner.reader(&[&plan.layout]).await?;
     if plan.request.columns.is_empty() {
         return count(&inner, &link, plan).await;
@@ -196,28 +198,28 @@ async fn open(inner: Arc<Inner>, plan: Plan) -> Result<BatchStream> {
     let progress = Progress {
         ready: VecDeque::new(),
         last: None,
-        asked: plan.request.limit.unwrap_or(usize::MAX).min(FIRST_PORTION),
-        left: plan.request.limit,
+        next_page_rows: plan.request.limit.unwrap_or(usize::MAX).min(FIRST_PAGE_ROWS),
+        remaining: plan.request.limit,
         done: plan.request.limit == Some(0),
-        coming: None,
+        prefetch: None,
     };
     let cursor = Arc::new(Cursor { inner, link, plan: Arc::new(plan), progress: tokio::sync::Mutex::new(progress) });
     match reading {
-        Reading::AtOnce => cursor.read_at_once().await?,
-        Reading::PortionsBeforeWrites => cursor.inner.register(&cursor),
-        Reading::Portions => {}
+        ScanMode::SingleStatement => cursor.read_at_once().await?,
+        ScanMode::PagedUntilWrite => cursor.inner.register(&cursor),
+        ScanMode::Paged => {}
     }
     Ok(stream::try_unfold(cursor, |cursor| async move { Ok(cursor.next().await?.map(|batch| (batch, cursor))) })
         .boxed())
 }
 
-async fn count(inner: &Inner, link: &Link, plan: Plan) -> Result<BatchStream> {
-    let rows = inner.noting_failure(number_of_rows(link, &plan, "").await)?;
+async fn count(inner: &BranchInner, link: &Link, plan: Plan) -> Result<BatchStream> {
+    let rows = inner.record_failure(number_of_rows(link, &plan, "").await)?;
     if inner.locks_reads() {
-        let locked = inner.noting_failure(number_of_rows(link, &plan, link.flavor.shared()).await)?;
-        inner.noting_failure(agree(rows, locked))?;
+        let locked = inner.record_failure(number_of_rows(link, &plan, link.flavor.share_lock_clause()).await)?;
+        inner.record_failure(check_reads_match(rows, locked))?;
     }
-    let batches = columns::of_no_columns(plan.schema, rows, plan.request.batch_size.max(1));
+    let batches = columns::zero_column_batches(plan.schema, rows, plan.request.batch_size.max(1));
     Ok(stream::iter(batches).boxed())
 }
 
@@ -229,7 +231,7 @@ async fn number_of_rows(link: &Link, plan: &Plan, clause: &str) -> Result<usize>
 
 /// A paged scan.
 pub(super) struct Cursor {
-    inner: Arc<Inner>,
+    inner: Arc<BranchInner>,
     link: Arc<Link>,
     plan: Arc<Plan>,
     progress: tokio::sync::Mutex<Progress>,
@@ -241,15 +243,15 @@ struct Progress {
     /// The sort key of the last row read.
     last: Option<Vec<Value>>,
     /// The number of rows to request for the next page.
-    asked: usize,
+    next_page_rows: usize,
     /// The number of rows that the limit still allows.
-    left: Option<usize>,
+    remaining: Option<usize>,
     done: bool,
-    coming: Option<JoinHandle<Result<Portion>>>,
+    prefetch: Option<JoinHandle<Result<Page>>>,
 }
 
 /// The rows that one statement returned.
-struct Portion {
+struct Page {
     batches: VecDeque<RecordBatch>,
     rows: usize,
     bytes: usize,
@@ -266,26 +268,26 @@ impl Cursor {
             if progress.done {
                 return Ok(None);
             }
-            let portion = self.portion(&mut progress).await?;
-            progress.absorb(portion);
+            let page = self.next_page(&mut progress).await?;
+            progress.add_page(page);
             if !progress.done {
-                progress.coming = Some(tokio::spawn(self.fetch(&progress)));
+                progress.prefetch = Some(tokio::spawn(self.fetch(&progress)));
             }
         }
     }
 
     /// Waits for the next page, and starts fetching it unless it is being prefetched.
-    async fn portion(&self, progress: &mut Progress) -> Result<Portion> {
-        let coming = progress.coming.take().unwrap_or_else(|| tokio::spawn(self.fetch(progress)));
+    async fn next_page(&self, progress: &mut Progress) -> Result<Page> {
+        let pending = progress.prefetch.take().unwrap_or_else(|| tokio::spawn(self.fetch(progress)));
         self.inner
-            .noting_failure(coming.await.map_err(|e| Error::internal(format!("task for a site scan failed: {e}")))?)
+            .record_failure(pending.await.map_err(|e| Error::internal(format!("task for a site scan failed: {e}")))?)
     }
 
-    fn fetch(&self, progress: &Progress) -> impl Future<Output = Result<Portion>> + Send + use<> {
+    fn fetch(&self, progress: &Progress) -> impl Future<Output = Result<Page>> + Send + use<> {
         let (link, plan, last) = (self.link.clone(), self.plan.clone(), progress.last.clone());
-        let (asked, locked) = (progress.asked, self.inner.locks_reads());
+        let (page_rows, locked) = (progress.next_page_rows, self.inner.locks_reads());
         async move {
-            let read = Read { last: last.as_ref(), limit: Some(asked), bound: usize::MAX, locked };
+            let read = FetchRequest { last: last.as_ref(), limit: Some(page_rows), max_bytes: usize::MAX, locked };
             fetch(&link, &plan, &read, &mut |_, _| {}).await
         }
     }
@@ -293,19 +295,19 @@ impl Cursor {
     /// Buffers all remaining rows. Called before a write.
     pub(super) async fn read_to_the_end(&self) -> Result<()> {
         let mut progress = self.progress.lock().await;
-        if progress.coming.is_some() {
-            let portion = self.portion(&mut progress).await?;
-            progress.absorb(portion);
+        if progress.prefetch.is_some() {
+            let page = self.next_page(&mut progress).await?;
+            progress.add_page(page);
         }
         if progress.done {
             return Ok(());
         }
-        let (last, left) = (progress.last.clone(), progress.left);
+        let (last, left) = (progress.last.clone(), progress.remaining);
         let locked = self.inner.locks_reads();
-        let read = Read { last: last.as_ref(), limit: left, bound: MAX_BUFFERED, locked };
+        let read = FetchRequest { last: last.as_ref(), limit: left, max_bytes: MAX_BUFFERED, locked };
         let rest = fetch(&self.link, &self.plan, &read, &mut |_, _| {}).await;
-        let rest = self.inner.noting_failure(rest)?;
-        progress.absorb(rest);
+        let rest = self.inner.record_failure(rest)?;
+        progress.add_page(rest);
         progress.done = true;
         Ok(())
     }
@@ -319,37 +321,38 @@ impl Cursor {
         let fragment = self.plan.layout.fragment;
         let width = self.plan.layout.table.columns.len();
         let mut remember = |key: &[Value], row: &[Value]| {
-            let number = number_of(&row[..width].to_vec());
-            self.inner.seen.lock().saw(key_number(fragment, key), Some(number));
+            let number = row_hash(&row[..width].to_vec());
+            self.inner.seen.lock().record_read(key_hash(fragment, key), Some(number));
         };
-        let read = Read { last: None, limit: progress.left, bound: MAX_BUFFERED, locked: false };
+        let read = FetchRequest { last: None, limit: progress.remaining, max_bytes: MAX_BUFFERED, locked: false };
         let all = fetch(&self.link, &self.plan, &read, &mut remember).await;
-        let all = self.inner.noting_failure(all)?;
-        progress.absorb(all);
+        let all = self.inner.record_failure(all)?;
+        progress.add_page(all);
         progress.done = true;
         Ok(())
     }
 }
 
 impl Progress {
-    fn absorb(&mut self, portion: Portion) {
-        self.left = self.left.map(|left| left.saturating_sub(portion.rows));
-        self.done = portion.rows < self.asked || self.left == Some(0);
-        if let Some(size) = portion.bytes.checked_div(portion.rows) {
-            self.asked = (PORTION / size.max(1)).clamp(1, LAST_PORTION).min(self.left.unwrap_or(usize::MAX));
+    fn add_page(&mut self, page: Page) {
+        self.remaining = self.remaining.map(|left| left.saturating_sub(page.rows));
+        self.done = page.rows < self.next_page_rows || self.remaining == Some(0);
+        if let Some(size) = page.bytes.checked_div(page.rows) {
+            self.next_page_rows =
+                (PAGE_BYTES / size.max(1)).clamp(1, MAX_PAGE_ROWS).min(self.remaining.unwrap_or(usize::MAX));
         }
-        self.last = portion.last.or(self.last.take());
-        self.ready.extend(portion.batches);
+        self.last = page.last.or(self.last.take());
+        self.ready.extend(page.batches);
     }
 }
 
 /// The parameters of one fetch.
-struct Read<'a> {
+struct FetchRequest<'a> {
     /// The sort key after which to start.
     last: Option<&'a Vec<Value>>,
     limit: Option<usize>,
     /// The maximum number of bytes, or `usize::MAX` for a page. A bounded fetch is the last one of its scan.
-    bound: usize,
+    max_bytes: usize,
     /// True if the rows must be locked.
     locked: bool,
 }
@@ -358,55 +361,55 @@ struct Read<'a> {
 async fn fetch(
     link: &Link,
     plan: &Plan,
-    read: &Read<'_>,
-    see: &mut (dyn FnMut(&[Value], &[Value]) + Send),
-) -> Result<Portion> {
-    let portion = fetch_as(link, plan, read, "", see).await?;
+    read: &FetchRequest<'_>,
+    on_row: &mut (dyn FnMut(&[Value], &[Value]) + Send),
+) -> Result<Page> {
+    let page = fetch_with_clause(link, plan, read, "", on_row).await?;
     if read.locked {
-        let locked = fetch_as(link, plan, read, link.flavor.shared(), &mut |_, _| {}).await?;
-        agree((&portion.batches, &portion.last), (&locked.batches, &locked.last))?;
+        let locked = fetch_with_clause(link, plan, read, link.flavor.share_lock_clause(), &mut |_, _| {}).await?;
+        check_reads_match((&page.batches, &page.last), (&locked.batches, &locked.last))?;
     }
-    Ok(portion)
+    Ok(page)
 }
 
-async fn fetch_as(
+async fn fetch_with_clause(
     link: &Link,
     plan: &Plan,
-    read: &Read<'_>,
+    read: &FetchRequest<'_>,
     clause: &str,
-    see: &mut (dyn FnMut(&[Value], &[Value]) + Send),
-) -> Result<Portion> {
-    let bound = read.bound;
-    let shape = plan.shape(bound < usize::MAX);
-    let (sql, params) = plan.sql(&shape, read, clause)?;
-    let types: Vec<&SqlType> = shape.fetched.iter().map(|at| plan.layout.ty(*at)).collect();
+    on_row: &mut (dyn FnMut(&[Value], &[Value]) + Send),
+) -> Result<Page> {
+    let bound = read.max_bytes;
+    let projection = plan.projection(bound < usize::MAX);
+    let (sql, params) = plan.sql(&projection, read, clause)?;
+    let types: Vec<&SqlType> = projection.fetched.iter().map(|at| plan.layout.ty(*at)).collect();
     let batch_size = plan.request.batch_size.max(1);
-    let mut portion = Portion { batches: VecDeque::new(), rows: 0, bytes: 0, last: None };
+    let mut page = Page { batches: VecDeque::new(), rows: 0, bytes: 0, last: None };
     let mut batch = plan.batch();
-    let pick = |row: &[Value], places: &[usize]| places.iter().map(|at| row[*at].clone()).collect::<Vec<_>>();
-    link.each(&sql, params, &mut |wire| {
+    let pick = |row: &[Value], offsets: &[usize]| offsets.iter().map(|at| row[*at].clone()).collect::<Vec<_>>();
+    link.for_each_row(&sql, params, &mut |wire| {
         let row = wire.unwrap().into_iter().zip(&types).map(|(wire, ty)| decode(ty, wire)).collect::<Result<Row>>()?;
-        portion.rows += 1;
-        portion.bytes += shape.wanted.iter().map(|at| row[*at].size()).sum::<usize>();
-        if portion.bytes > bound {
+        page.rows += 1;
+        page.bytes += projection.wanted.iter().map(|at| row[*at].size()).sum::<usize>();
+        if page.bytes > bound {
             return Err(too_large(plan));
         }
-        batch.push_values(shape.wanted.iter().map(|at| &row[*at]))?;
+        batch.push_values(projection.wanted.iter().map(|at| &row[*at]))?;
         if batch.rows() == batch_size {
-            portion.batches.push_back(std::mem::replace(&mut batch, plan.batch()).finish()?);
+            page.batches.push_back(std::mem::replace(&mut batch, plan.batch()).finish()?);
         }
         if bound < usize::MAX {
-            see(&pick(&row, &shape.key), &row);
+            on_row(&pick(&row, &projection.key), &row);
         }
-        portion.last = Some(pick(&row, &shape.order));
+        page.last = Some(pick(&row, &projection.order));
         Ok(())
     })
     .await
     .map_err(|e| if e.table_name().is_none() { e.table(&plan.layout.table.name) } else { e })?;
     if batch.rows() > 0 {
-        portion.batches.push_back(batch.finish()?);
+        page.batches.push_back(batch.finish()?);
     }
-    Ok(portion)
+    Ok(page)
 }
 
 fn too_large(plan: &Plan) -> Error {

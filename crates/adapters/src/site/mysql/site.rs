@@ -10,23 +10,23 @@ use super::branch::MysqlBranch;
 use super::connection::{self, Flavor, Pool};
 use super::define::Leftovers;
 use super::layout::{Layout, literal, quote, table_name};
-use super::link::{Kind, Link};
+use super::link::{Link, TransactionKind};
 use super::options::MysqlOptions;
 use super::query::Statement;
-use super::system::System;
+use super::system::SystemTables;
 use super::values::{Params, number, string};
-use super::{adopt, marks, member, survey};
+use super::{adopt, introspect, marks, member};
 use crate::site::clock::Clock;
 use crate::site::name::SiteName;
 use crate::site::owner::Owner;
-use crate::site::rollbacks::Rollbacks;
-use crate::site::statistics::Statistics;
+use crate::site::rollbacks::PendingRollbacks;
+use crate::site::statistics::StatisticsCache;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Site as Definition, SiteEngine, SiteId, Timestamp};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
-    Branch, BranchOptions, Capacity, Finished, FragmentStatistics, Lost, ParticipantId, PreparedBranch, PreparedName,
-    Replica, Site, SiteTable, StoredMark,
+    Branch, BranchOptions, Capacity, FenceTarget, FinishOutcome, FragmentStatistics, ParticipantId, PreparedBranch,
+    PreparedName, Replica, Site, SiteTable, StoredMark,
 };
 use mysql_async::Value as Wire;
 use parking_lot::{Mutex, RwLock};
@@ -38,45 +38,45 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 
 /// How long, in seconds, a purge waits for readers before it is postponed.
-const PURGE_PATIENCE: u32 = 1;
+const PURGE_LOCK_TIMEOUT_SECONDS: u32 = 1;
 
 /// The size of the control pool. It serves operations that must not wait for transactions, and operations that
 /// transactions wait for.
 const CONTROL_CONNECTIONS: usize = 2;
 
 /// The age in seconds from which a ledger row is deleted if its transaction has ended.
-const LEDGER_AGE: u32 = 60;
+const LEDGER_RETENTION_SECONDS: u32 = 60;
 
 /// How many times to try finishing a prepared transaction while the server closes its connection.
-const ATTEMPTS: u32 = 20;
-const PAUSE: Duration = Duration::from_millis(50);
+const MAX_FINISH_ATTEMPTS: u32 = 20;
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A MySQL or MariaDB database as a site.
 pub struct MysqlSite {
     id: SiteId,
     participant: ParticipantId,
-    shared: Arc<Shared>,
+    shared: Arc<SharedSite>,
 }
 
 /// The state that all branches of a site share.
-pub(super) struct Shared {
+pub(super) struct SharedSite {
     pub(super) name: SiteName,
     pub(super) pool: Arc<Pool>,
     pub(super) control: Arc<Pool>,
-    pub(super) rollbacks: Rollbacks,
-    pub(super) system: System,
+    pub(super) rollbacks: PendingRollbacks,
+    pub(super) system: SystemTables,
     pub(super) options: MysqlOptions,
     owner: Option<Owner>,
     ready: OnceCell<()>,
     clock: Clock,
     /// The prefix of this process's XIDs. A sequence number is appended to it.
-    run: String,
+    xid_prefix: String,
     transactions: AtomicU64,
     /// This process's prepared transactions and their connections. The pool size bounds their number.
     parked: Mutex<HashMap<PreparedName, Parked>>,
     /// The layout of each replica at the site, for the latest definition seen.
     layouts: RwLock<HashMap<FragmentId, Arc<Layout>>>,
-    statistics: Statistics,
+    statistics: StatisticsCache,
 }
 
 /// A prepared transaction, its connection, and the cleanup to run when it is finished.
@@ -87,13 +87,13 @@ struct Parked {
 }
 
 /// A row of the ledger.
-struct Entry {
+struct LedgerEntry {
     name: String,
     xid: String,
     /// The id of the connection that prepared the transaction.
     session: u64,
-    /// True if the row is older than [`LEDGER_AGE`].
-    old: bool,
+    /// True if the row is older than [`LEDGER_RETENTION_SECONDS`].
+    is_expired: bool,
     /// The time at which the row was written, in microseconds since the Unix epoch.
     since: Option<i64>,
 }
@@ -108,32 +108,32 @@ impl MysqlSite {
         let options = MysqlOptions::of(site)?;
         let name = SiteName(site.name.clone());
         let packet_limit = connection::PacketLimit::default();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedSite {
             pool: connection::pool(&options, &name, &owner, packet_limit.clone(), options.limits.pool_size),
             control: connection::pool(&options, &name, &owner, packet_limit, CONTROL_CONNECTIONS),
             owner,
-            system: System::new(&options.schema),
+            system: SystemTables::new(&options.schema),
             name,
             options,
             ready: OnceCell::new(),
-            rollbacks: Rollbacks::default(),
+            rollbacks: PendingRollbacks::default(),
             clock: Clock::default(),
-            run: format!("atoll-{}", run_number()),
+            xid_prefix: format!("atoll-{}", random_id()),
             transactions: AtomicU64::default(),
             parked: Mutex::default(),
             layouts: RwLock::default(),
-            statistics: Statistics::default(),
+            statistics: StatisticsCache::default(),
         });
         Ok(Arc::new(MysqlSite { id: site.id, participant, shared }))
     }
 }
 
 /// Generates a random id that is unique across processes and sites.
-fn run_number() -> String {
+fn random_id() -> String {
     use std::hash::{BuildHasher as _, RandomState};
     // Each `RandomState` has different random keys.
-    let draw = || RandomState::new().hash_one(std::process::id());
-    format!("{:016x}{:016x}", draw(), draw())
+    let random = || RandomState::new().hash_one(std::process::id());
+    format!("{:016x}{:016x}", random(), random())
 }
 
 impl fmt::Debug for MysqlSite {
@@ -142,7 +142,7 @@ impl fmt::Debug for MysqlSite {
     }
 }
 
-impl Shared {
+impl SharedSite {
     /// Returns a unique timestamp.
     pub(super) fn clock(&self) -> Timestamp {
         self.clock.now()
@@ -150,7 +150,7 @@ impl Shared {
 
     /// Returns a globally unique XID.
     pub(super) fn fresh_xid(&self) -> String {
-        format!("{}-{}", self.run, self.transactions.fetch_add(1, Ordering::Relaxed))
+        format!("{}-{}", self.xid_prefix, self.transactions.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Returns the layout of a replica.
@@ -168,23 +168,23 @@ impl Shared {
     /// Returns a control connection in autocommit mode. The `begin` commands run before its first statement.
     pub(super) async fn control(&self, begin: &str) -> Result<Link> {
         let lease = self.control.get().await?;
-        Ok(Link::begin(lease, self.name.clone(), self.control.clone(), Kind::Single, begin))
+        Ok(Link::begin(lease, self.name.clone(), self.control.clone(), TransactionKind::Autocommit, begin))
     }
 
     /// Creates Atoll's system tables if they do not exist.
-    pub(super) async fn ensure(&self) -> Result<()> {
+    pub(super) async fn ensure_system_tables(&self) -> Result<()> {
         self.ready.get_or_try_init(async || self.system.ensure(&self.control("").await?).await).await.map(|_| ())
     }
 
     /// Returns an index name that has never been used, so that a leftover index is never mistaken for a new one.
     pub(super) fn fresh_index(&self, index: IndexId) -> String {
-        let run = &self.run[self.run.len() - 12..];
+        let run = &self.xid_prefix[self.xid_prefix.len() - 12..];
         format!("i{index}_{run}{}", self.transactions.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Returns true if an index is registered, including when an uncommitted transaction is adding or removing its
     /// registration.
-    pub(super) async fn counts(&self, fragment: FragmentId, index: &str) -> Result<bool> {
+    pub(super) async fn is_index_registered(&self, fragment: FragmentId, index: &str) -> Result<bool> {
         if index == "PRIMARY" {
             return Ok(true);
         }
@@ -197,7 +197,7 @@ impl Shared {
         let link = self.control("").await?;
         for level in ["READ UNCOMMITTED", "READ COMMITTED"] {
             link.execute(&format!("SET TRANSACTION ISOLATION LEVEL {level}")).await?;
-            if !link.text(&sql).await?.is_empty() {
+            if !link.query_text(&sql).await?.is_empty() {
                 return Ok(true);
             }
         }
@@ -209,7 +209,7 @@ impl Shared {
         self.parked.lock().insert(name, Parked { link, xid, leftovers });
     }
 
-    async fn ask_statistics(&self, fragment: FragmentId) -> Result<()> {
+    async fn fetch_statistics(&self, fragment: FragmentId) -> Result<()> {
         let (schema, name) = match self.layouts.read().get(&fragment) {
             Some(layout) => (layout.schema.clone(), layout.name.clone()),
             None => (self.options.schema.clone(), table_name(fragment)),
@@ -219,34 +219,34 @@ impl Shared {
             literal(&schema),
             literal(&name)
         );
-        let rows = self.control("").await?.text(&sql).await?;
+        let rows = self.control("").await?.query_text(&sql).await?;
         let (rows, bytes) = rows.first().map_or((0, 0), |row| (number(row, 0), number(row, 1)));
-        self.statistics.learn(fragment, rows, bytes);
+        self.statistics.update(fragment, rows, bytes);
         Ok(())
     }
 
     /// Returns the XIDs of the prepared XA transactions.
     async fn prepared(&self, link: &Link) -> Result<HashSet<String>> {
         // The columns are `formatID`, `gtrid_length`, `bqual_length` and `data`.
-        Ok(link.text("XA RECOVER").await?.iter().map(|row| string(row, 3)).collect())
+        Ok(link.query_text("XA RECOVER").await?.iter().map(|row| string(row, 3)).collect())
     }
 
     /// Reads the ledger, ordered by name.
-    async fn ledger(&self, link: &Link) -> Result<Vec<Entry>> {
+    async fn ledger(&self, link: &Link) -> Result<Vec<LedgerEntry>> {
         let branches = &self.system.branches;
         let sql = format!(
-            "SELECT name, xid, session, made < UTC_TIMESTAMP() - INTERVAL {LEDGER_AGE} SECOND, \
+            "SELECT name, xid, session, made < UTC_TIMESTAMP() - INTERVAL {LEDGER_RETENTION_SECONDS} SECOND, \
              TIMESTAMPDIFF(MICROSECOND, '1970-01-01', made) FROM {branches} ORDER BY name"
         );
         // The rows of prepared transactions are not committed yet.
         link.execute("SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").await?;
-        match link.text(&sql).await {
+        match link.query_text(&sql).await {
             Ok(rows) => {
-                let read = |row: &_| Entry {
+                let read = |row: &_| LedgerEntry {
                     name: string(row, 0),
                     xid: string(row, 1),
                     session: number(row, 2),
-                    old: number(row, 3) == 1,
+                    is_expired: number(row, 3) == 1,
                     since: i64::try_from(number(row, 4)).ok(),
                 };
                 Ok(rows.iter().map(read).collect())
@@ -258,7 +258,7 @@ impl Shared {
     }
 
     /// Deletes the ledger rows of finished transactions.
-    async fn tidy(&self, link: &Link, names: &[String]) -> Result<()> {
+    async fn delete_ledger_rows(&self, link: &Link, names: &[String]) -> Result<()> {
         for names in names.chunks(1000) {
             // A row that is still uncommitted is locked. Time out quickly and leave it for a later call.
             let sql = format!(
@@ -273,11 +273,11 @@ impl Shared {
     }
 
     /// Lists the prepared branches from the ledger, and deletes old rows of finished ones.
-    async fn listed(&self) -> Result<Vec<PreparedBranch>> {
+    async fn list_prepared_branches(&self) -> Result<Vec<PreparedBranch>> {
         let link = self.control("").await?;
         // A standby may not have replayed the primary's prepared transactions yet. It becomes writable only after it
         // has done so and is promoted.
-        if link.text("SELECT @@global.read_only + 0").await?.first().is_some_and(|row| number(row, 0) != 0) {
+        if link.query_text("SELECT @@global.read_only + 0").await?.first().is_some_and(|row| number(row, 0) != 0) {
             return Err(self.name.unavailable(
                 "the server is read-only and may be a standby, which cannot list prepared transactions reliably",
             ));
@@ -285,10 +285,11 @@ impl Shared {
         let parked: Vec<PreparedName> = self.parked.lock().keys().cloned().collect();
         let ledger = self.ledger(&link).await?;
         let prepared = self.prepared(&link).await?;
-        let (there, ended): (Vec<_>, Vec<_>) = ledger.into_iter().partition(|entry| prepared.contains(&entry.xid));
-        let old: Vec<String> = ended.into_iter().filter(|entry| entry.old).map(|entry| entry.name).collect();
+        let (still_prepared, ended): (Vec<_>, Vec<_>) =
+            ledger.into_iter().partition(|entry| prepared.contains(&entry.xid));
+        let old: Vec<String> = ended.into_iter().filter(|entry| entry.is_expired).map(|entry| entry.name).collect();
         if !old.is_empty()
-            && let Err(error) = self.tidy(&link, &old).await
+            && let Err(error) = self.delete_ledger_rows(&link, &old).await
         {
             tracing::debug!(site = self.name.0, %error, "could not delete old rows from the prepared transaction ledger");
         }
@@ -296,48 +297,49 @@ impl Shared {
         self.parked.lock().retain(|name, at| prepared.contains(&at.xid) || !parked.contains(name));
         // Skip invalid names, which Atoll cannot have written.
         let branch =
-            |entry: Entry| Some(PreparedBranch { name: PreparedName::new(entry.name).ok()?, since: entry.since });
-        Ok(there.into_iter().filter_map(branch).collect())
+            |entry: LedgerEntry| Some(PreparedBranch { name: PreparedName::new(entry.name).ok()?, since: entry.since });
+        Ok(still_prepared.into_iter().filter_map(branch).collect())
     }
 
     /// Returns the ids of the connections that belong to ended node incarnations.
-    async fn sessions_of(&self, link: &Link, owner: &Owner, lost: Lost) -> Result<Vec<u64>> {
+    async fn sessions_of(&self, link: &Link, owner: &Owner, lost: FenceTarget) -> Result<Vec<u64>> {
         let has = |mark: String| format!("IS_USED_LOCK(CONCAT({}, ID)) = ID", literal(&mark));
-        let those = match lost {
-            Lost::Run(run) => has(connection::mark(&owner.of(run))),
-            Lost::AllOthers => {
-                let own = has(connection::mark(&owner.own()));
-                format!("{} AND NOT COALESCE({own}, FALSE)", has(owner.of_all()))
+        let condition = match lost {
+            FenceTarget::Incarnation(run) => has(connection::owner_lock_prefix(&owner.marker_of(run))),
+            FenceTarget::AllOthers => {
+                let own = has(connection::owner_lock_prefix(&owner.own_marker()));
+                format!("{} AND NOT COALESCE({own}, FALSE)", has(owner.cluster_prefix()))
             }
         };
-        let rows = link.text(&format!("SELECT ID FROM information_schema.PROCESSLIST WHERE {those}")).await?;
+        let rows = link.query_text(&format!("SELECT ID FROM information_schema.PROCESSLIST WHERE {condition}")).await?;
         Ok(rows.iter().map(|row| number(row, 0)).collect())
     }
 
     /// Finishes a prepared transaction that is not on one of this process's connections.
-    async fn finish_elsewhere(&self, name: &PreparedName, verb: &str) -> Result<Finished> {
+    async fn finish_by_name(&self, name: &PreparedName, verb: &str) -> Result<FinishOutcome> {
         let link = self.control("").await?;
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_FINISH_ATTEMPTS {
             let ledger = self.ledger(&link).await?;
-            let Some(Entry { xid, session, .. }) = ledger.into_iter().find(|entry| entry.name == name.as_str()) else {
-                return Ok(Finished::Missing);
+            let Some(LedgerEntry { xid, session, .. }) = ledger.into_iter().find(|entry| entry.name == name.as_str())
+            else {
+                return Ok(FinishOutcome::Missing);
             };
             // Check this after reading the ledger, so that a transaction that has just finished is not listed.
             if !self.prepared(&link).await?.contains(&xid) {
-                return Ok(Finished::Missing);
+                return Ok(FinishOutcome::Missing);
             }
-            match link.text(&format!("XA {verb} {}", literal(&xid))).await {
-                Ok(_) => return Ok(Finished::Now),
+            match link.query_text(&format!("XA {verb} {}", literal(&xid))).await {
+                Ok(_) => return Ok(FinishOutcome::Now),
                 Err(e) if e.kind() == ErrorKind::UndefinedObject => {}
                 Err(e) => return Err(e),
             }
             // The transaction's connection is still open. Killing it leaves the transaction prepared.
-            match link.text(&format!("KILL {session}")).await {
+            match link.query_text(&format!("KILL {session}")).await {
                 Err(e) if e.kind() == ErrorKind::InsufficientPrivilege => return Err(e),
                 // The connection may already be closed.
                 _ => {}
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         Err(self.name.unavailable(format!("prepared transaction {name} is still held by another connection")))
     }
@@ -377,10 +379,10 @@ impl Site for MysqlSite {
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
-        let known = self.shared.statistics.of(fragment, |runtime| {
+        let known = self.shared.statistics.get_or_refresh(fragment, |runtime| {
             let shared = self.shared.clone();
             runtime.spawn(async move {
-                if let Err(error) = shared.ask_statistics(fragment).await {
+                if let Err(error) = shared.fetch_statistics(fragment).await {
                     tracing::debug!(site = shared.name.0, %error, "could not fetch table statistics");
                 }
             });
@@ -389,7 +391,7 @@ impl Site for MysqlSite {
         FragmentStatistics { modifications: self.shared.clock().0, ..known }
     }
 
-    fn answers_queries(&self) -> bool {
+    fn supports_query_pushdown(&self) -> bool {
         true
     }
 
@@ -406,19 +408,20 @@ impl Site for MysqlSite {
         let schema = &self.shared.options.schema;
         // Adopted tables have other names and are never dropped. Wait only briefly for readers, because other
         // statements would queue behind the DROP.
-        let link = self.shared.control(&format!("SET SESSION lock_wait_timeout = {PURGE_PATIENCE}")).await?;
+        let link =
+            self.shared.control(&format!("SET SESSION lock_wait_timeout = {PURGE_LOCK_TIMEOUT_SECONDS}")).await?;
         let table = format!("{}.{}", quote(schema), quote(&table_name(fragment)));
         link.execute(&format!("DROP TABLE IF EXISTS {table}")).await?;
-        let forgetting = format!("DELETE FROM {} WHERE fragment = {}", self.shared.system.parts, fragment.0);
-        match link.execute(&forgetting).await {
+        let unregister_sql = format!("DELETE FROM {} WHERE fragment = {}", self.shared.system.parts, fragment.0);
+        match link.execute(&unregister_sql).await {
             Err(e) if !matches!(e.kind(), ErrorKind::UndefinedTable | ErrorKind::InvalidCatalog) => return Err(e),
-            // The database was emptied while this process was running. Recreate the system tables, because `ensure`
+            // The database was emptied while this process was running. Recreate the system tables, because `ensure_system_tables`
             // checks only once.
             Err(_) if self.shared.ready.initialized() => self.shared.system.ensure(&link).await?,
             _ => {}
         }
         self.shared.layouts.write().remove(&fragment);
-        self.shared.statistics.forget(fragment);
+        self.shared.statistics.remove(fragment);
         Ok(())
     }
 
@@ -432,8 +435,8 @@ impl Site for MysqlSite {
             let site = &self.shared.name.0;
             Error::new(ErrorKind::InvalidSchema, format!("database \"{schema}\" does not exist at site \"{site}\""))
         };
-        let tables = survey::tables(&link, schema).await?.ok_or_else(missing)?;
-        let others = |table: &SiteTable| schema != self.shared.options.schema || !adopt::is_own(&table.name);
+        let tables = introspect::tables(&link, schema).await?.ok_or_else(missing)?;
+        let others = |table: &SiteTable| schema != self.shared.options.schema || !adopt::is_reserved_name(&table.name);
         Ok(tables.into_iter().filter(others).collect())
     }
 
@@ -442,7 +445,7 @@ impl Site for MysqlSite {
     }
 
     async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
-        self.shared.control.in_time(self.shared.listed()).await
+        self.shared.control.with_control_timeout(self.shared.list_prepared_branches()).await
     }
 
     async fn waits(&self) -> Result<Vec<(u64, u64)>> {
@@ -460,60 +463,60 @@ impl Site for MysqlSite {
              JOIN information_schema.innodb_trx r ON r.trx_id = w.{waiting} \
              JOIN information_schema.innodb_trx b ON b.trx_id = w.{blocking}"
         );
-        let rows = link.text(&sql).await?;
+        let rows = link.query_text(&sql).await?;
         // Skip blockers without a connection. They are prepared transactions, which never wait.
         Ok(rows.iter().map(|row| (number(row, 0), number(row, 1))).filter(|(_, holds)| *holds != 0).collect())
     }
 
-    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<Finished> {
+    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
         let verb = if commit { "COMMIT" } else { "ROLLBACK" };
         let parked = self.shared.parked.lock().remove(name);
         let Some(Parked { link, xid, leftovers }) = parked else {
-            return self.shared.finish_elsewhere(name, verb).await;
+            return self.shared.finish_by_name(name, verb).await;
         };
         match link.execute(&format!("XA {verb} {}", literal(&xid))).await {
             Ok(()) => {
-                link.ended();
+                link.mark_ended();
                 if commit {
-                    leftovers.clear(&self.shared).await;
+                    leftovers.drop_after_commit(&self.shared).await;
                 } else {
-                    leftovers.undo(&self.shared).await;
+                    leftovers.drop_after_rollback(&self.shared).await;
                 }
-                Ok(Finished::Now)
+                Ok(FinishOutcome::Now)
             }
             // The connection is lost or unusable, so find the transaction by its name.
             Err(error) => {
                 tracing::debug!(site = self.shared.name.0, %error, "could not finish prepared transaction on its own connection");
                 drop(link);
-                self.shared.finish_elsewhere(name, verb).await
+                self.shared.finish_by_name(name, verb).await
             }
         }
     }
 
     async fn read_mark(&self, name: &str) -> Result<StoredMark> {
-        self.shared.control.in_time(marks::read(&self.shared, name)).await
+        self.shared.control.with_control_timeout(marks::read(&self.shared, name)).await
     }
 
     async fn swap_mark(&self, name: &str, old: Option<&str>, new: &str) -> Result<bool> {
-        self.shared.control.in_time(marks::swap(&self.shared, name, old, new)).await
+        self.shared.control.with_control_timeout(marks::swap(&self.shared, name, old, new)).await
     }
 
     async fn check_member(&self) -> Result<()> {
-        self.shared.control.in_time(member::check_server(&self.shared)).await
+        self.shared.control.with_control_timeout(member::check_server(&self.shared)).await
     }
 
     async fn statement_limit(&self) -> Result<Option<usize>> {
-        self.shared.control.in_time(member::packet_limit(&self.shared)).await
+        self.shared.control.with_control_timeout(member::packet_limit(&self.shared)).await
     }
 
     async fn check_member_table(&self, at: &Replica) -> Result<()> {
-        self.shared.control.in_time(member::check_table(&self.shared, &*self.shared.layout(at)?)).await
+        self.shared.control.with_control_timeout(member::check_table(&self.shared, &*self.shared.layout(at)?)).await
     }
 
-    async fn refuse(&self, lost: Lost) -> Result<()> {
+    async fn fence_incarnations(&self, lost: FenceTarget) -> Result<()> {
         let Some(owner) = &self.shared.owner else { return Ok(()) };
         let link = self.shared.control("").await?;
-        let ending = async {
+        let kill_all = async {
             loop {
                 // A killed connection stays listed until its transaction has been rolled back.
                 let sessions = self.shared.sessions_of(&link, owner, lost).await?;
@@ -521,20 +524,20 @@ impl Site for MysqlSite {
                     return Ok(());
                 }
                 for session in sessions {
-                    match link.text(&format!("KILL {session}")).await {
+                    match link.query_text(&format!("KILL {session}")).await {
                         Err(error) if error.kind() == ErrorKind::InsufficientPrivilege => return Err(error),
                         // The connection may already be closed.
                         _ => {}
                     }
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         };
-        self.shared.control.in_time(ending).await
+        self.shared.control.with_control_timeout(kill_all).await
     }
 }
 
 /// Converts integers to statement parameters.
-pub(super) fn numbers(values: impl IntoIterator<Item = u64>) -> Params {
+pub(super) fn integer_params(values: impl IntoIterator<Item = u64>) -> Params {
     values.into_iter().map(Wire::UInt).collect()
 }

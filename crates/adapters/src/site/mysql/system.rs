@@ -3,7 +3,7 @@
 //! * `atoll_branches`, the ledger, maps the names of prepared transactions to XIDs. A transaction writes its own row
 //!   just before it is prepared, and the ledger is read at READ UNCOMMITTED, so the row exists exactly while the
 //!   transaction does. Rows of committed transactions are deleted later.
-//! * `atoll_locks` has one row for each lock number of values ([`VALUES`]) and of whole indexes ([`ORDERS`]). Unlike
+//! * `atoll_locks` has one row for each lock number of values ([`VALUE_LOCK_ROWS`]) and of whole indexes ([`INDEX_LOCK_ROWS`]). Unlike
 //!   `GET_LOCK` locks, row locks last until the transaction ends, even if it is prepared. Values that hash to the same
 //!   number only cause extra waiting.
 //! * `atoll_parts` registers each table and index that a committed transaction has created. The server cannot roll DDL
@@ -17,27 +17,27 @@ use atoll_model::{Error, ErrorKind, Result};
 use std::time::Duration;
 
 /// The number of lock rows for values.
-pub(super) const VALUES: u64 = 65_536;
+pub(super) const VALUE_LOCK_ROWS: u64 = 65_536;
 
 /// The number of lock rows for whole indexes. They follow those for values.
-pub(super) const ORDERS: u64 = 1024;
+pub(super) const INDEX_LOCK_ROWS: u64 = 1024;
 
 /// The maximum number of retries if another Atoll process is creating the tables concurrently.
-const ATTEMPTS: u32 = 5;
+const MAX_RETRIES: u32 = 5;
 
 /// The quoted, qualified names of the system tables.
 #[derive(Debug)]
-pub(super) struct System {
+pub(super) struct SystemTables {
     schema: String,
     pub(super) branches: String,
     pub(super) locks: String,
     pub(super) parts: String,
 }
 
-impl System {
+impl SystemTables {
     pub(super) fn new(schema: &str) -> Self {
         let of = |name: &str| format!("{}.{}", quote(schema), quote(name));
-        System {
+        SystemTables {
             schema: quote(schema),
             branches: of("atoll_branches"),
             locks: of("atoll_locks"),
@@ -48,9 +48,9 @@ impl System {
     /// Creates and fills any missing system tables.
     pub(super) async fn ensure(&self, link: &Link) -> Result<()> {
         for attempt in 0.. {
-            let outcome = if self.is_complete(link).await? { Ok(()) } else { self.make(link).await };
+            let outcome = if self.is_complete(link).await? { Ok(()) } else { self.create_tables(link).await };
             match outcome {
-                Err(e) if attempt < ATTEMPTS && matches!(e.kind(), ErrorKind::Deadlock | ErrorKind::LockTimeout) => {
+                Err(e) if attempt < MAX_RETRIES && matches!(e.kind(), ErrorKind::Deadlock | ErrorKind::LockTimeout) => {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
                 outcome => return outcome,
@@ -62,14 +62,16 @@ impl System {
     async fn is_complete(&self, link: &Link) -> Result<bool> {
         // `atoll_parts` is created last.
         let sql = format!("SELECT (SELECT COUNT(*) FROM {}), (SELECT COUNT(*) FROM {})", self.locks, self.parts);
-        match link.text(&sql).await {
-            Ok(rows) => Ok(rows.first().is_some_and(|row| super::values::number(row, 0) == VALUES + ORDERS)),
+        match link.query_text(&sql).await {
+            Ok(rows) => {
+                Ok(rows.first().is_some_and(|row| super::values::number(row, 0) == VALUE_LOCK_ROWS + INDEX_LOCK_ROWS))
+            }
             Err(e) if matches!(e.kind(), ErrorKind::UndefinedTable | ErrorKind::InvalidCatalog) => Ok(false),
             Err(e) => Err(e),
         }
     }
 
-    async fn make(&self, link: &Link) -> Result<()> {
+    async fn create_tables(&self, link: &Link) -> Result<()> {
         // A user who may not create the database can still use an existing one.
         match link.execute(&format!("CREATE DATABASE IF NOT EXISTS {}", self.schema)).await {
             Err(e) if e.kind() != ErrorKind::InsufficientPrivilege => return Err(e),
@@ -80,8 +82,9 @@ impl System {
         let numbers = format!(
             "SELECT a.d + 16 * b.d + 256 * c.d + 4096 * e.d FROM ({digits}) a, ({digits}) b, ({digits}) c, ({digits}) e"
         );
-        let orders =
-            format!("SELECT {VALUES} + a.d + 16 * b.d + 256 * c.d FROM ({digits}) a, ({digits}) b, ({digits}) c");
+        let index_lock_numbers = format!(
+            "SELECT {VALUE_LOCK_ROWS} + a.d + 16 * b.d + 256 * c.d FROM ({digits}) a, ({digits}) b, ({digits}) c"
+        );
         for command in [
             format!(
                 "CREATE TABLE IF NOT EXISTS {} (name VARCHAR(200) CHARACTER SET ascii COLLATE ascii_bin PRIMARY KEY, \
@@ -95,7 +98,7 @@ impl System {
                 self.locks
             ),
             format!("INSERT IGNORE INTO {} (k) {numbers}", self.locks),
-            format!("INSERT IGNORE INTO {} (k) {orders} WHERE c.d < {}", self.locks, ORDERS / 256),
+            format!("INSERT IGNORE INTO {} (k) {index_lock_numbers} WHERE c.d < {}", self.locks, INDEX_LOCK_ROWS / 256),
             format!(
                 "CREATE TABLE IF NOT EXISTS {} (fragment BIGINT UNSIGNED, \
                  part VARCHAR(64) CHARACTER SET ascii COLLATE ascii_bin, PRIMARY KEY (fragment, part)) ENGINE=InnoDB \

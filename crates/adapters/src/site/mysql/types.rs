@@ -3,27 +3,27 @@
 //! Invariant: any value that a column can hold is read back unchanged, and values sort as they do elsewhere in Atoll.
 
 use super::connection::Flavor;
-use crate::site::orders;
+use crate::site::index_columns;
 use atoll_model::{Column, Error, MAX_SECOND_DIGITS, Result, SqlType, Table};
 
 /// The maximum size of an InnoDB index key in bytes, with the DYNAMIC row format.
-const ENTRY: usize = 3072;
+const MAX_INDEX_KEY_BYTES: usize = 3072;
 
 /// The maximum size of a character in bytes.
-const CHARACTER: usize = 4;
+const MAX_CHARACTER_BYTES: usize = 4;
 
 /// The bytes reserved for each fixed-size column of an index.
-const FIXED: usize = 40;
+const FIXED_COLUMN_BYTES: usize = 40;
 
 /// The longest `varchar` that is declared as VARCHAR. Longer ones become LONGTEXT, which does not count toward the row
 /// size limit.
-const SHORT: u32 = 255;
+const MAX_VARCHAR_LENGTH: u32 = 255;
 
 /// The maximum scale of a decimal.
 const MAX_SCALE: i8 = 30;
 
 /// Returns true if the type has variable length, so that some values may not fit in an index.
-fn varies(ty: &SqlType) -> bool {
+fn is_variable_length(ty: &SqlType) -> bool {
     matches!(
         ty,
         SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Bytea | SqlType::Json | SqlType::Jsonb
@@ -31,27 +31,31 @@ fn varies(ty: &SqlType) -> bool {
 }
 
 /// Returns the maximum length of each variable-length column of an index, in characters (bytes for `bytea`).
-fn share(table: &Table, order: &[usize]) -> usize {
-    let varying: Vec<&SqlType> = order.iter().map(|at| &table.columns[*at].ty).filter(|ty| varies(ty)).collect();
-    let fixed = (order.len() - varying.len()) * FIXED;
-    let weight: usize = varying.iter().map(|ty| if **ty == SqlType::Bytea { 1 } else { CHARACTER }).sum();
-    ENTRY.saturating_sub(fixed) / weight.max(1)
+fn length_per_column(table: &Table, order: &[usize]) -> usize {
+    let varying: Vec<&SqlType> =
+        order.iter().map(|at| &table.columns[*at].ty).filter(|ty| is_variable_length(ty)).collect();
+    let fixed = (order.len() - varying.len()) * FIXED_COLUMN_BYTES;
+    let weight: usize = varying.iter().map(|ty| if **ty == SqlType::Bytea { 1 } else { MAX_CHARACTER_BYTES }).sum();
+    MAX_INDEX_KEY_BYTES.saturating_sub(fixed) / weight.max(1)
 }
 
 /// Returns the length limit that the key and indexes impose on a column. A prefix index would suffice for a non-unique
 /// index, but the server also sorts by a prefix only.
-pub(super) fn confinement(table: &Table, at: usize) -> Result<Option<usize>> {
-    let orders = orders::all(table)?;
-    Ok(orders.iter().filter(|order| order.contains(&at)).map(|order| share(table, order)).min())
+pub(super) fn index_length_limit(table: &Table, at: usize) -> Result<Option<usize>> {
+    let orders = index_columns::all(table)?;
+    Ok(orders.iter().filter(|order| order.contains(&at)).map(|order| length_per_column(table, order)).min())
 }
 
 /// Returns the site's column type, including the collation, for the column at a position.
 pub(super) fn declared(table: &Table, at: usize, flavor: Flavor) -> Result<String> {
     let column = &table.columns[at];
-    let confined =
-        if varies(&column.ty) || matches!(column.ty, SqlType::Array(_)) { confinement(table, at)? } else { None };
+    let length_limit = if is_variable_length(&column.ty) || matches!(column.ty, SqlType::Array(_)) {
+        index_length_limit(table, at)?
+    } else {
+        None
+    };
     let collated = |ty: String| format!("{ty} CHARACTER SET utf8mb4 COLLATE {}", flavor.collation());
-    Ok(match (&column.ty, confined) {
+    Ok(match (&column.ty, length_limit) {
         (SqlType::Bool, _) => "TINYINT(1)".into(),
         (SqlType::Int2, _) => "SMALLINT".into(),
         (SqlType::Int4, _) => "INT".into(),
@@ -60,10 +64,12 @@ pub(super) fn declared(table: &Table, at: usize, flavor: Flavor) -> Result<Strin
         (SqlType::Float8, _) => "DOUBLE".into(),
         (SqlType::Numeric(None), _) => format!("DECIMAL(38,{})", atoll_model::UNCONSTRAINED_SCALE),
         (SqlType::Numeric(Some((_, s))), _) if !(0..=MAX_SCALE).contains(s) => {
-            return refused(column, "MySQL supports at most 30 digits after the decimal point.");
+            return unsupported_column(column, "MySQL supports at most 30 digits after the decimal point.");
         }
         (SqlType::Numeric(Some((p, s))), _) => format!("DECIMAL({p},{s})"),
-        (SqlType::Varchar(Some(n)) | SqlType::Char(n), None) if *n <= SHORT => collated(format!("VARCHAR({n})")),
+        (SqlType::Varchar(Some(n)) | SqlType::Char(n), None) if *n <= MAX_VARCHAR_LENGTH => {
+            collated(format!("VARCHAR({n})"))
+        }
         (SqlType::Varchar(Some(n)) | SqlType::Char(n), Some(limit)) if *n as usize <= limit => {
             collated(format!("VARCHAR({n})"))
         }
@@ -79,10 +85,10 @@ pub(super) fn declared(table: &Table, at: usize, flavor: Flavor) -> Result<Strin
         (SqlType::Inet, _) => "VARCHAR(43) CHARACTER SET ascii COLLATE ascii_bin".into(),
         (SqlType::Interval, _) => "VARCHAR(100) CHARACTER SET ascii COLLATE ascii_bin".into(),
         (SqlType::Array(item), _) if matches!(**item, SqlType::Array(_)) => {
-            return refused(column, "Nested arrays cannot be stored.");
+            return unsupported_column(column, "Nested arrays cannot be stored.");
         }
         (SqlType::Array(_), Some(_)) => {
-            return refused(
+            return unsupported_column(
                 column,
                 "MySQL sites store arrays as text, which sorts differently, so an array cannot be part of a key or an index.",
             );
@@ -92,12 +98,12 @@ pub(super) fn declared(table: &Table, at: usize, flavor: Flavor) -> Result<Strin
     })
 }
 
-fn refused<T>(column: &Column, why: &str) -> Result<T> {
+fn unsupported_column<T>(column: &Column, reason: &str) -> Result<T> {
     Err(Error::unsupported(format!(
         "column \"{}\" of type {} at a MySQL site is not supported",
         column.name, column.ty
     ))
-    .detail(why))
+    .detail(reason))
 }
 
 /// Returns true if values of the type are ordered by a collation.
@@ -107,7 +113,7 @@ pub(super) fn is_text(ty: &SqlType) -> bool {
 
 /// A column's type as the server's catalog describes it.
 #[derive(Debug)]
-pub(super) struct Declared {
+pub(super) struct DeclaredType {
     /// `DATA_TYPE`
     pub(super) base: String,
     /// `COLUMN_TYPE`
@@ -118,11 +124,11 @@ pub(super) struct Declared {
     /// The number of fractional second digits.
     pub(super) fraction: u64,
     /// `CHARACTER_SET_NAME`, if it has one.
-    pub(super) characters: String,
+    pub(super) charset: String,
 }
 
 /// Maps a site's column type to an Atoll type. Returns `None` if Atoll cannot represent its values.
-pub(super) fn of_site(column: &Declared) -> Option<SqlType> {
+pub(super) fn from_site_type(column: &DeclaredType) -> Option<SqlType> {
     if column.full.contains("unsigned") {
         return None;
     }
@@ -133,7 +139,7 @@ pub(super) fn of_site(column: &Declared) -> Option<SqlType> {
         let digits = u8::try_from(column.fraction).ok().filter(|digits| *digits <= MAX_SECOND_DIGITS)?;
         Some((digits < MAX_SECOND_DIGITS).then_some(digits))
     };
-    let texts = matches!(column.characters.as_str(), "utf8mb4" | "utf8mb3" | "utf8" | "ascii");
+    let texts = matches!(column.charset.as_str(), "utf8mb4" | "utf8mb3" | "utf8" | "ascii");
     Some(match column.base.as_str() {
         "tinyint" if column.full == "tinyint(1)" => SqlType::Bool,
         "tinyint" | "smallint" => SqlType::Int2,
@@ -159,7 +165,7 @@ pub(super) fn of_site(column: &Declared) -> Option<SqlType> {
 
 /// Returns true if a column of type `site` holds exactly the values of type `table`. `own` is true if Atoll created the
 /// column.
-pub(super) fn carries(site: &SqlType, table: &SqlType, own: bool) -> bool {
+pub(super) fn is_compatible(site: &SqlType, table: &SqlType, own: bool) -> bool {
     let scale = atoll_model::UNCONSTRAINED_SCALE;
     match (site, table) {
         (site, table) if site.has_values_of(table) => true,
@@ -180,20 +186,20 @@ pub(super) fn carries(site: &SqlType, table: &SqlType, own: bool) -> bool {
 mod tests {
     use super::*;
 
-    fn declared_as(base: &str, full: &str, length: u64) -> Declared {
-        Declared {
+    fn declared_as(base: &str, full: &str, length: u64) -> DeclaredType {
+        DeclaredType {
             base: base.into(),
             full: full.into(),
             length,
             precision: 10,
             scale: 2,
             fraction: 0,
-            characters: "utf8mb4".into(),
+            charset: "utf8mb4".into(),
         }
     }
 
     #[test]
-    fn types_of_the_site() {
+    fn maps_site_types() {
         for (base, full, length, ty) in [
             ("tinyint", "tinyint(1)", 0, Some(SqlType::Bool)),
             ("tinyint", "tinyint(4)", 0, Some(SqlType::Int2)),
@@ -206,12 +212,12 @@ mod tests {
             ("double", "double", 0, Some(SqlType::Float8)),
             ("double", "double(9,2)", 0, None),
         ] {
-            assert_eq!(of_site(&declared_as(base, full, length)), ty, "{full}");
+            assert_eq!(from_site_type(&declared_as(base, full, length)), ty, "{full}");
         }
     }
 
     #[test]
-    fn digits_of_seconds_are_part_of_the_type() {
+    fn fractional_second_precision_is_part_of_type() {
         for (base, fraction, ty) in [
             ("datetime", 0, SqlType::Timestamp(Some(0))),
             ("datetime", 3, SqlType::Timestamp(Some(3))),
@@ -220,19 +226,19 @@ mod tests {
             ("time", 0, SqlType::Time(Some(0))),
             ("time", 6, SqlType::Time(None)),
         ] {
-            let column = Declared { fraction, ..declared_as(base, base, 0) };
-            assert_eq!(of_site(&column), Some(ty), "{base} {fraction}");
+            let column = DeclaredType { fraction, ..declared_as(base, base, 0) };
+            assert_eq!(from_site_type(&column), Some(ty), "{base} {fraction}");
         }
     }
 
     #[test]
-    fn what_holds_what() {
-        assert!(carries(&SqlType::Text, &SqlType::Varchar(Some(9)), true));
-        assert!(!carries(&SqlType::Text, &SqlType::Varchar(Some(9)), false));
-        assert!(!carries(&SqlType::Int4, &SqlType::Int8, true));
-        assert!(carries(&SqlType::Timestamp(Some(3)), &SqlType::TimestampTz(Some(3)), false));
-        assert!(carries(&SqlType::Timestamp(None), &SqlType::TimestampTz(Some(6)), false));
-        assert!(!carries(&SqlType::Timestamp(Some(3)), &SqlType::TimestampTz(None), true));
-        assert!(!carries(&SqlType::Time(None), &SqlType::Time(Some(0)), false));
+    fn checks_column_type_compatibility() {
+        assert!(is_compatible(&SqlType::Text, &SqlType::Varchar(Some(9)), true));
+        assert!(!is_compatible(&SqlType::Text, &SqlType::Varchar(Some(9)), false));
+        assert!(!is_compatible(&SqlType::Int4, &SqlType::Int8, true));
+        assert!(is_compatible(&SqlType::Timestamp(Some(3)), &SqlType::TimestampTz(Some(3)), false));
+        assert!(is_compatible(&SqlType::Timestamp(None), &SqlType::TimestampTz(Some(6)), false));
+        assert!(!is_compatible(&SqlType::Timestamp(Some(3)), &SqlType::TimestampTz(None), true));
+        assert!(!is_compatible(&SqlType::Time(None), &SqlType::Time(Some(0)), false));
     }
 }

@@ -13,7 +13,7 @@ const MINUTE: i64 = 60_000_000;
 const SECOND: i64 = 1_000_000;
 
 /// The maximum wire size of a parameter in bytes, excluding its string data.
-const PARAMETER: usize = 16;
+const PARAMETER_OVERHEAD: usize = 16;
 
 /// The parameters of a statement.
 #[derive(Default)]
@@ -33,10 +33,10 @@ impl Params {
     /// Returns an upper bound on their wire size in bytes.
     pub(super) fn size(&self) -> usize {
         let each = self.0.iter().map(|value| match value {
-            Wire::Bytes(bytes) => bytes.len() + PARAMETER,
-            _ => PARAMETER,
+            Wire::Bytes(bytes) => bytes.len() + PARAMETER_OVERHEAD,
+            _ => PARAMETER_OVERHEAD,
         });
-        each.sum::<usize>() + PARAMETER
+        each.sum::<usize>() + PARAMETER_OVERHEAD
     }
 
     /// Converts them to the driver's parameter type.
@@ -69,22 +69,22 @@ pub(super) fn encode(ty: &SqlType, value: &Value) -> Result<Wire> {
         }
         (ty, Value::Text(v)) if ty.has_text_values() => Wire::Bytes(v.as_bytes().to_vec()),
         (SqlType::Bytea, Value::Bytea(v)) => Wire::Bytes(v.clone()),
-        (SqlType::Date, Value::Date(days)) => moment(i64::from(*days), 0)?,
+        (SqlType::Date, Value::Date(days)) => encode_datetime(i64::from(*days), 0)?,
         (SqlType::Time(_), Value::Time(v)) => {
-            let [hours, minutes, seconds, micros] = clock(*v);
+            let [hours, minutes, seconds, micros] = split_time(*v);
             Wire::Time(false, (hours / 24) as u32, (hours % 24) as u8, minutes as u8, seconds as u8, micros as u32)
         }
         (SqlType::Timestamp(_), Value::Timestamp(v)) | (SqlType::TimestampTz(_), Value::TimestampTz(v)) => {
-            moment(v.div_euclid(DAY), v.rem_euclid(DAY))?
+            encode_datetime(v.div_euclid(DAY), v.rem_euclid(DAY))?
         }
         (ty, value) => return Err(Error::internal(format!("value {value:?} is not of type {ty}"))),
     })
 }
 
 /// Encodes a date and time. The server supports only the years 1 to 9999.
-fn moment(days: i64, micros: i64) -> Result<Wire> {
+fn encode_datetime(days: i64, micros: i64) -> Result<Wire> {
     let (year, month, day) = civil_from_days(days);
-    let [hours, minutes, seconds, micros] = clock(micros);
+    let [hours, minutes, seconds, micros] = split_time(micros);
     let year = u16::try_from(year).ok().filter(|year| (1..=9999).contains(year)).ok_or_else(|| {
         Error::new(ErrorKind::DatetimeOverflow, "a MySQL site cannot store dates before year 1 or after year 9999")
     })?;
@@ -92,55 +92,58 @@ fn moment(days: i64, micros: i64) -> Result<Wire> {
 }
 
 /// Splits a time of day into hours, minutes, seconds and microseconds.
-fn clock(micros: i64) -> [i64; 4] {
+fn split_time(micros: i64) -> [i64; 4] {
     [micros / HOUR, micros % HOUR / MINUTE, micros % MINUTE / SECOND, micros % SECOND]
 }
 
 /// Decodes a stored value from the site.
 pub(super) fn decode(ty: &SqlType, wire: Wire) -> Result<Value> {
-    let misfit = |wire: &Wire| {
-        Error::new(ErrorKind::DatatypeMismatch, format!("site returned {} for a value of type {ty}", shape(wire)))
-            .hint("The table may have been altered directly at the site.")
+    let type_mismatch = |wire: &Wire| {
+        Error::new(
+            ErrorKind::DatatypeMismatch,
+            format!("site returned {} for a value of type {ty}", describe_wire_type(wire)),
+        )
+        .hint("The table may have been altered directly at the site.")
     };
     Ok(match (ty, wire) {
         (_, Wire::NULL) => Value::Null,
         (SqlType::Bool, Wire::Int(v @ (0 | 1))) => Value::Bool(v == 1),
         (SqlType::Bool, Wire::Int(v)) => return Err(out_of_range(format!("{v} is not a valid boolean"))),
-        (SqlType::Int2, Wire::Int(v)) => Value::Int2(v.try_into().map_err(|_| misfit(&Wire::Int(v)))?),
-        (SqlType::Int4, Wire::Int(v)) => Value::Int4(v.try_into().map_err(|_| misfit(&Wire::Int(v)))?),
+        (SqlType::Int2, Wire::Int(v)) => Value::Int2(v.try_into().map_err(|_| type_mismatch(&Wire::Int(v)))?),
+        (SqlType::Int4, Wire::Int(v)) => Value::Int4(v.try_into().map_err(|_| type_mismatch(&Wire::Int(v)))?),
         (SqlType::Int8, Wire::Int(v)) => Value::Int8(v),
         (SqlType::Float4, Wire::Float(v)) => Value::Float4(v),
         (SqlType::Float8, Wire::Double(v)) => Value::Float8(v),
         (SqlType::Numeric(limits), Wire::Bytes(bytes)) => {
-            let (unscaled, scale) = text::parse_numeric(&characters(bytes)?, *limits)?;
+            let (unscaled, scale) = text::parse_numeric(&utf8_string(bytes)?, *limits)?;
             debug_assert_eq!(scale, limits.map_or(UNCONSTRAINED_SCALE, |(_, s)| s));
             Value::Numeric(unscaled, scale)
         }
         (SqlType::Char(_), Wire::Bytes(bytes)) => {
-            let mut text = characters(bytes)?;
+            let mut text = utf8_string(bytes)?;
             text.truncate(text.trim_end_matches(' ').len());
             Value::Text(text)
         }
-        (SqlType::Uuid, Wire::Bytes(bytes)) => Value::Text(text::parse_uuid(&characters(bytes)?)?),
+        (SqlType::Uuid, Wire::Bytes(bytes)) => Value::Text(text::parse_uuid(&utf8_string(bytes)?)?),
         (
             SqlType::Text | SqlType::Varchar(_) | SqlType::Json | SqlType::Jsonb | SqlType::Inet | SqlType::Interval,
             Wire::Bytes(bytes),
-        ) => Value::Text(characters(bytes)?),
+        ) => Value::Text(utf8_string(bytes)?),
         (SqlType::Array(item), Wire::Bytes(bytes)) => {
-            Value::Array(text::parse_array(item, &characters(bytes)?, &Zone::UTC)?)
+            Value::Array(text::parse_array(item, &utf8_string(bytes)?, &Zone::UTC)?)
         }
         (SqlType::Bytea, Wire::Bytes(bytes)) => Value::Bytea(bytes),
         (SqlType::Date, Wire::Date(year, month, day, 0, 0, 0, 0)) => {
             Value::Date(days(year, month, day)?.try_into().map_err(|_| out_of_range("the date is too large".into()))?)
         }
         (SqlType::Timestamp(_), Wire::Date(year, month, day, hour, minute, second, micros)) => {
-            Value::Timestamp(days(year, month, day)? * DAY + of_clock(hour, minute, second, micros))
+            Value::Timestamp(days(year, month, day)? * DAY + time_to_micros(hour, minute, second, micros))
         }
         (SqlType::TimestampTz(_), Wire::Date(year, month, day, hour, minute, second, micros)) => {
-            Value::TimestampTz(days(year, month, day)? * DAY + of_clock(hour, minute, second, micros))
+            Value::TimestampTz(days(year, month, day)? * DAY + time_to_micros(hour, minute, second, micros))
         }
         (SqlType::Time(_), Wire::Time(false, days @ 0..=1, hour, minute, second, micros)) => {
-            let time = i64::from(days) * DAY + of_clock(hour, minute, second, micros);
+            let time = i64::from(days) * DAY + time_to_micros(hour, minute, second, micros);
             if time > DAY {
                 return Err(Error::new(ErrorKind::DatetimeOverflow, "time value from site is longer than one day"));
             }
@@ -152,7 +155,7 @@ pub(super) fn decode(ty: &SqlType, wire: Wire) -> Result<Value> {
                 "time value from site is negative or longer than one day",
             ));
         }
-        (_, wire) => return Err(misfit(&wire)),
+        (_, wire) => return Err(type_mismatch(&wire)),
     })
 }
 
@@ -164,7 +167,7 @@ pub(super) fn decode_computed(ty: &SqlType, wire: Wire) -> Result<Value> {
             let number = match wire {
                 Wire::UInt(v) => i64::try_from(v).map_err(|_| outside())?,
                 // A decimal, such as the result of `sum`.
-                Wire::Bytes(bytes) => text::parse_i64(&characters(bytes)?)?,
+                Wire::Bytes(bytes) => text::parse_i64(&utf8_string(bytes)?)?,
                 _ => return Err(outside()),
             };
             decode_computed(ty, Wire::Int(number))
@@ -182,7 +185,7 @@ pub(super) fn decode_computed(ty: &SqlType, wire: Wire) -> Result<Value> {
     }
 }
 
-fn of_clock(hour: u8, minute: u8, second: u8, micros: u32) -> i64 {
+fn time_to_micros(hour: u8, minute: u8, second: u8, micros: u32) -> i64 {
     i64::from(hour) * HOUR + i64::from(minute) * MINUTE + i64::from(second) * SECOND + i64::from(micros)
 }
 
@@ -193,16 +196,16 @@ fn days(year: u16, month: u8, day: u8) -> Result<i64> {
     Ok(days_from_civil(i64::from(year), u32::from(month), u32::from(day)))
 }
 
-fn characters(bytes: Vec<u8>) -> Result<String> {
+fn utf8_string(bytes: Vec<u8>) -> Result<String> {
     String::from_utf8(bytes)
         .map_err(|_| Error::new(ErrorKind::InvalidEncoding, "text value from site is not valid UTF-8"))
 }
 
-fn out_of_range(what: String) -> Error {
-    Error::new(ErrorKind::NumericOutOfRange, format!("value from site is out of range: {what}"))
+fn out_of_range(reason: String) -> Error {
+    Error::new(ErrorKind::NumericOutOfRange, format!("value from site is out of range: {reason}"))
 }
 
-fn shape(wire: &Wire) -> &'static str {
+fn describe_wire_type(wire: &Wire) -> &'static str {
     match wire {
         Wire::NULL => "NULL",
         Wire::Bytes(_) => "text",
@@ -241,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_come_back() -> Result<()> {
+    fn values_round_trip() -> Result<()> {
         for (ty, value) in [
             (SqlType::Bool, Value::Bool(true)),
             (SqlType::Int8, Value::Int8(i64::MIN)),
@@ -263,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn computed_numbers() -> Result<()> {
+    fn decodes_computed_numbers() -> Result<()> {
         let text = |text: &str| Wire::Bytes(text.as_bytes().to_vec());
         for (ty, wire, value) in [
             (SqlType::Bool, Wire::UInt(1), Value::Bool(true)),
@@ -292,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_held_is_refused() {
+    fn rejects_unrepresentable_values() {
         let kind = |outcome: Result<Wire>| outcome.err().map(|e| e.kind());
         assert_eq!(kind(encode(&SqlType::Float8, &Value::Float8(f64::NAN))), Some(ErrorKind::NumericOutOfRange));
         assert_eq!(kind(encode(&SqlType::Date, &Value::Date(i32::MAX))), Some(ErrorKind::DatetimeOverflow));

@@ -7,47 +7,47 @@
 //! Invariant: every statement affects exactly as many rows as it was given. Otherwise the transaction has lost its
 //! locks and fails.
 
-use super::branch::Inner;
-use super::clash;
+use super::branch::BranchInner;
 use super::layout::Layout;
 use super::link::Link;
 use super::lock;
-use super::seen::{key_number, number_of};
+use super::read_set::{key_hash, row_hash};
+use super::unique_violation;
 use super::values::Params;
-use crate::site::changes::{Chunks, Sorted, expect, size};
+use crate::site::changes::{ChunkLimits, GroupedChanges, check_affected_rows, size};
 use atoll_model::{Result, Row, SqlType, Value};
 use atoll_ports::site::RowChange;
 
 /// The size limits of one statement.
-const LIMITS: Chunks = Chunks { rows: 500, bytes: 4 << 20 };
+const LIMITS: ChunkLimits = ChunkLimits { rows: 500, bytes: 4 << 20 };
 
 /// The maximum number of parameters in a statement. The server's limit is 65,535.
-const PARAMETERS: usize = 60_000;
+const MAX_PARAMETERS: usize = 60_000;
 
 /// The number of updates from which a delete and an insert are faster.
-const MANY: usize = 4;
+const MIN_UPDATES_TO_REPLACE: usize = 4;
 
 /// Applies row changes to a replica.
-pub(super) async fn apply(inner: &Inner, layout: &Layout, changes: Vec<RowChange>) -> Result<()> {
+pub(super) async fn apply(inner: &BranchInner, layout: &Layout, changes: Vec<RowChange>) -> Result<()> {
     if changes.is_empty() {
         return Ok(());
     }
-    inner.writes(&layout.table).await?;
+    inner.prepare_write(&layout.table).await?;
     let link = inner.writer().await?;
     inner.touch(layout);
-    let sorted = Sorted::of(&layout.table, &changes)?;
-    let coming = sorted.coming();
-    if !coming.is_empty() {
-        lock::claim(inner, &link, layout, &coming).await?;
+    let grouped = GroupedChanges::group(&layout.table, &changes)?;
+    let new_unique_rows = grouped.rows_with_new_unique_values();
+    if !new_unique_rows.is_empty() {
+        lock::lock_unique_values(inner, &link, layout, &new_unique_rows).await?;
     }
-    inner.noting_failure(write(inner, &link, layout, sorted).await)?;
-    remember(inner, layout, &changes);
+    inner.record_failure(write(inner, &link, layout, grouped).await)?;
+    record_own_writes(inner, layout, &changes);
     Ok(())
 }
 
-async fn write(inner: &Inner, link: &Link, layout: &Layout, sorted: Sorted<'_>) -> Result<()> {
-    let Sorted { mut deletes, mut updates, mut inserts, .. } = sorted;
-    if updates.len() >= MANY && !layout.adopted {
+async fn write(inner: &BranchInner, link: &Link, layout: &Layout, grouped: GroupedChanges<'_>) -> Result<()> {
+    let GroupedChanges { mut deletes, mut updates, mut inserts, .. } = grouped;
+    if updates.len() >= MIN_UPDATES_TO_REPLACE && !layout.adopted {
         for (old, new) in updates.drain(..) {
             deletes.push(old);
             inserts.push(new);
@@ -55,37 +55,39 @@ async fn write(inner: &Inner, link: &Link, layout: &Layout, sorted: Sorted<'_>) 
     }
     let width = layout.table.columns.len().max(1);
     // Use half of the server's packet limit, because the sizes are estimates.
-    let limits =
-        Chunks { rows: LIMITS.rows.min(PARAMETERS / width).max(1), bytes: LIMITS.bytes.min(link.max_packet / 2) };
-    let by_key = Chunks { rows: layout.keys_at_once(limits.rows), ..limits };
+    let limits = ChunkLimits {
+        rows: LIMITS.rows.min(MAX_PARAMETERS / width).max(1),
+        bytes: LIMITS.bytes.min(link.max_packet / 2),
+    };
+    let by_key = ChunkLimits { rows: layout.max_keys_per_statement(limits.rows), ..limits };
     for rows in by_key.chunks(&deletes, |row| size(row)) {
         delete(link, layout, rows).await?;
     }
     for (old, new) in updates {
         if let Err(error) = update(link, layout, old, new).await {
-            return Err(clash::of_rows(inner, link, layout, error, &[new]).await);
+            return Err(unique_violation::for_written_rows(inner, link, layout, error, &[new]).await);
         }
     }
     for rows in limits.chunks(&inserts, |row| size(row)) {
         if let Err(error) = insert(link, layout, rows).await {
-            return Err(clash::of_rows(inner, link, layout, error, rows).await);
+            return Err(unique_violation::for_written_rows(inner, link, layout, error, rows).await);
         }
     }
     Ok(())
 }
 
 /// Records the statement's own writes in its read set, so that they are not mistaken for concurrent changes.
-fn remember(inner: &Inner, layout: &Layout, changes: &[RowChange]) {
+fn record_own_writes(inner: &BranchInner, layout: &Layout, changes: &[RowChange]) {
     let mut seen = inner.seen.lock();
-    let key = |row: &Row| key_number(layout.fragment, &layout.table.key_of(row));
+    let key = |row: &Row| key_hash(layout.fragment, &layout.table.key_of(row));
     for change in changes {
         if let RowChange::Delete(old) | RowChange::Update { old, .. } = change {
-            seen.made(key(old), None);
+            seen.record_current(key(old), None);
         }
     }
     for change in changes {
         if let RowChange::Insert(new) | RowChange::Update { new, .. } = change {
-            seen.made(key(new), Some(number_of(new)));
+            seen.record_current(key(new), Some(row_hash(new)));
         }
     }
 }
@@ -101,12 +103,17 @@ fn values<'a>(
 
 async fn delete(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
     let sql = match rows {
-        [_] => format!("DELETE FROM {} WHERE {}", layout.relation, layout.equal(&layout.key)),
+        [_] => format!("DELETE FROM {} WHERE {}", layout.relation, layout.equality_condition(&layout.key)),
         // The multi-table form of DELETE accepts an index hint. A table scan would block on other transactions' locks.
-        _ => format!("DELETE t FROM {} AS t{} WHERE {}", layout.relation, layout.by_key(), layout.one_of(rows.len())),
+        _ => format!(
+            "DELETE t FROM {} AS t{} WHERE {}",
+            layout.relation,
+            layout.key_index_hint(),
+            layout.key_list_condition(rows.len())
+        ),
     };
     let params = Params::of(rows.iter().flat_map(|row| values(layout, &layout.key, row)))?;
-    expect(&layout.table, link.change(&sql, params).await?, rows.len())
+    check_affected_rows(&layout.table, link.execute_dml(&sql, params).await?, rows.len())
 }
 
 async fn update(link: &Link, layout: &Layout, old: &Row, new: &Row) -> Result<()> {
@@ -116,9 +123,14 @@ async fn update(link: &Link, layout: &Layout, old: &Row, new: &Row) -> Result<()
         set.extend(layout.key.first());
     }
     let assigned: Vec<String> = set.iter().map(|at| format!("{} = ?", layout.column(*at))).collect();
-    let sql = format!("UPDATE {} SET {} WHERE {}", layout.relation, assigned.join(", "), layout.equal(&layout.key));
+    let sql = format!(
+        "UPDATE {} SET {} WHERE {}",
+        layout.relation,
+        assigned.join(", "),
+        layout.equality_condition(&layout.key)
+    );
     let params = Params::of(values(layout, &set, new).chain(values(layout, &layout.key, old)))?;
-    expect(&layout.table, link.change(&sql, params).await?, 1)
+    check_affected_rows(&layout.table, link.execute_dml(&sql, params).await?, 1)
 }
 
 async fn insert(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
@@ -126,5 +138,5 @@ async fn insert(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
     let sql =
         format!("INSERT INTO {} ({}) VALUES {}", layout.relation, layout.columns, vec![row; rows.len()].join(", "));
     let params = Params::of(rows.iter().flat_map(|row| layout.types().zip(row.iter())))?;
-    expect(&layout.table, link.change(&sql, params).await?, rows.len())
+    check_affected_rows(&layout.table, link.execute_dml(&sql, params).await?, rows.len())
 }

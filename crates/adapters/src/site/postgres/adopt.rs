@@ -4,7 +4,7 @@
 //! Invariant: inspecting a table takes no locks and writes nothing, so adopting one needs no prepared transaction at
 //! the site.
 
-use super::branch::Inner;
+use super::branch::BranchInner;
 use super::connection::Link;
 use super::layout::Layout;
 use super::predicate::{parameters, typed};
@@ -13,7 +13,7 @@ use super::values::{self, Raw};
 use crate::site::predicate::Condition;
 use crate::site::{definitions, drift};
 use atoll_model::{Error, Result, SqlType, Value};
-use atoll_ports::site::{Belonging, Drift, Misplaced};
+use atoll_ports::site::{Drift, Misplaced, PlacementCheck};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio_postgres::types::Type;
@@ -28,35 +28,35 @@ const COLUMNS: &str = "SELECT a.attname::text, a.atttypid, a.atttypmod, format_t
      WHERE a.attrelid = to_regclass($1) AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum";
 
 /// A column of the site's table.
-struct Found {
+struct ExistingColumn {
     name: String,
     ty: Option<SqlType>,
-    shown: String,
+    type_name: String,
     not_null: bool,
     /// True if the site generates the column's values and rejects explicit ones.
-    computed: bool,
+    is_generated: bool,
     /// True if the collation is deterministic, so that equal values have equal bytes.
-    exact: bool,
+    is_deterministic: bool,
 }
 
 /// Checks that the site's table matches its definition.
-pub(super) async fn check(inner: &Inner, link: &Link, layout: &Layout) -> Result<()> {
+pub(super) async fn check(inner: &BranchInner, link: &Link, layout: &Layout) -> Result<()> {
     let Some(first) = differences(inner, link, layout).await?.into_iter().next() else { return Ok(()) };
-    inner.noting_failure(Err(drift::refused(&layout.relation, &inner.site.name, &layout.table, first)))
+    inner.record_failure(Err(drift::adoption_error(&layout.relation, &inner.site.name, &layout.table, first)))
 }
 
 /// Returns the differences between the site's table and its definition.
-pub(super) async fn drift(inner: &Arc<Inner>, layout: &Layout) -> Result<Vec<Drift>> {
-    let (link, ask) = inner.reader().await?;
-    if ask {
-        inner.saw(&link).await?;
+pub(super) async fn drift(inner: &Arc<BranchInner>, layout: &Layout) -> Result<Vec<Drift>> {
+    let (link, needs_snapshot) = inner.reader().await?;
+    if needs_snapshot {
+        inner.record_snapshot(&link).await?;
     }
     differences(inner, &link, layout).await
 }
 
 /// Returns true if the columns of these tables use different collations at the site. PostgreSQL cannot compare such
 /// columns without an explicit COLLATE.
-pub(super) async fn have_different_collations(inner: &Inner, tables: &[Arc<Layout>]) -> Result<bool> {
+pub(super) async fn have_different_collations(inner: &BranchInner, tables: &[Arc<Layout>]) -> Result<bool> {
     let sql = "SELECT DISTINCT attcollation FROM pg_attribute \
                WHERE attrelid = to_regclass($1) AND attnum > 0 AND attcollation <> 0";
     let mut all = BTreeSet::<u32>::new();
@@ -65,138 +65,143 @@ pub(super) async fn have_different_collations(inner: &Inner, tables: &[Arc<Layou
             all.extend(known);
             continue;
         }
-        let link = Link::free(&inner.site.control).await?;
-        let rows = inner.site.control.in_time(link.query(sql, &[(&layout.relation, Type::TEXT)])).await?;
+        let link = Link::autocommit(&inner.site.control).await?;
+        let rows = inner.site.control.with_control_timeout(link.query(sql, &[(&layout.relation, Type::TEXT)])).await?;
         all.extend(layout.collations.get_or_init(|| rows.iter().filter_map(|row| row.try_get(0).ok()).collect()));
     }
     Ok(all.len() > 1)
 }
 
-async fn differences(inner: &Inner, link: &Link, layout: &Layout) -> Result<Vec<Drift>> {
-    let rows = inner.noting_failure(link.query(COLUMNS, &[(&layout.relation, Type::TEXT)]).await)?;
-    let read = |row: &tokio_postgres::Row| -> Result<Found, tokio_postgres::Error> {
+async fn differences(inner: &BranchInner, link: &Link, layout: &Layout) -> Result<Vec<Drift>> {
+    let rows = inner.record_failure(link.query(COLUMNS, &[(&layout.relation, Type::TEXT)]).await)?;
+    let read = |row: &tokio_postgres::Row| -> Result<ExistingColumn, tokio_postgres::Error> {
         let (oid, modifier): (u32, i32) = (row.try_get(1)?, row.try_get(2)?);
-        Ok(Found {
+        Ok(ExistingColumn {
             name: row.try_get(0)?,
-            ty: types::of_site(oid, modifier),
-            shown: row.try_get(3)?,
+            ty: types::from_site_type(oid, modifier),
+            type_name: row.try_get(3)?,
             not_null: row.try_get(4)?,
-            computed: row.try_get(5)?,
-            exact: row.try_get(6)?,
+            is_generated: row.try_get(5)?,
+            is_deterministic: row.try_get(6)?,
         })
     };
-    let found: Vec<Found> = rows
+    let found: Vec<ExistingColumn> = rows
         .iter()
         .map(read)
         .collect::<Result<_, _>>()
         .map_err(|e| Error::internal(format!("could not decode column description from site: {e}")))?;
     if found.is_empty() {
-        return Ok(vec![drift::of_table(&layout.relation)]);
+        return Ok(vec![drift::missing_table(&layout.relation)]);
     }
     let mut all = vec![];
     for (at, column) in layout.table.columns.iter().enumerate() {
         match found.iter().find(|f| f.name == column.name) {
-            None => all.push(drift::of_missing_column(&column.name)),
-            Some(at_site) => all.extend(of_column(layout, at, at_site)),
+            None => all.push(drift::missing_column(&column.name)),
+            Some(at_site) => all.extend(column_drift(layout, at, at_site)),
         }
     }
     let others = found.iter().filter(|f| layout.table.position_of(&f.name).is_none());
-    all.extend(others.map(|other| drift::of_other_column(&other.name)));
-    all.extend(of_indexes(inner, link, layout).await?);
+    all.extend(others.map(|other| drift::extra_column(&other.name)));
+    all.extend(index_drift(inner, link, layout).await?);
     Ok(all)
 }
 
 /// Compares the column at position `at` with its definition.
-fn of_column(layout: &Layout, at: usize, found: &Found) -> Option<Drift> {
+fn column_drift(layout: &Layout, at: usize, found: &ExistingColumn) -> Option<Drift> {
     let column = &layout.table.columns[at];
-    if !found.ty.as_ref().is_some_and(|ty| types::carries(ty, &column.ty)) {
-        return Some(drift::of_type(column, &found.shown));
+    if !found.ty.as_ref().is_some_and(|ty| types::is_compatible(ty, &column.ty)) {
+        return Some(drift::type_mismatch(column, &found.type_name));
     }
     if column.not_null && !found.not_null {
-        return Some(drift::of_column(&column.name, "may be NULL."));
+        return Some(drift::column_mismatch(&column.name, "may be NULL."));
     }
     if !layout.adopted && found.not_null && !column.not_null && !layout.key.contains(&at) {
-        return Some(drift::of_column(&column.name, "does not allow NULL."));
+        return Some(drift::column_mismatch(&column.name, "does not allow NULL."));
     }
-    if found.computed {
-        return Some(drift::of_column(&column.name, "is generated by the site and cannot be written."));
+    if found.is_generated {
+        return Some(drift::column_mismatch(&column.name, "is generated by the site and cannot be written."));
     }
-    (!found.exact)
-        .then(|| drift::of_comparison(layout.key.contains(&at), &column.name, "has a nondeterministic collation."))
+    (!found.is_deterministic).then(|| {
+        drift::comparison_mismatch(layout.key.contains(&at), &column.name, "has a nondeterministic collation.")
+    })
 }
 
 /// Reports indexes that are missing at the site. The key and unique indexes are always required. The others are
 /// required only in tables that Atoll created.
-async fn of_indexes(inner: &Inner, link: &Link, layout: &Layout) -> Result<Vec<Drift>> {
+async fn index_drift(inner: &BranchInner, link: &Link, layout: &Layout) -> Result<Vec<Drift>> {
     let sql = "SELECT i.indisunique AND i.indimmediate, \
                ARRAY(SELECT a.attname::text FROM unnest(i.indkey) WITH ORDINALITY AS n(attnum, at) \
                      JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = n.attnum ORDER BY n.at) \
                FROM pg_index i WHERE i.indrelid = to_regclass($1) AND i.indisvalid \
                AND i.indpred IS NULL AND i.indexprs IS NULL AND i.indnkeyatts = i.indnatts";
-    let rows = inner.noting_failure(link.query(sql, &[(&layout.relation, Type::TEXT)]).await)?;
+    let rows = inner.record_failure(link.query(sql, &[(&layout.relation, Type::TEXT)]).await)?;
     let read = |row: &tokio_postgres::Row| Some((row.try_get(0).ok()?, row.try_get(1).ok()?));
-    drift::of_indexes(&layout.table, !layout.adopted, &rows.iter().filter_map(read).collect::<Vec<_>>(), |column| {
-        column.name.clone()
-    })
+    drift::missing_indexes(
+        &layout.table,
+        !layout.adopted,
+        &rows.iter().filter_map(read).collect::<Vec<_>>(),
+        |column| column.name.clone(),
+    )
 }
 
 /// Checks that a table can be adopted and matches its definition.
-pub(super) async fn inspect(inner: &Arc<Inner>, layout: &Layout) -> Result<()> {
-    let (link, ask) = inner.reader().await?;
-    if ask {
-        inner.saw(&link).await?;
+pub(super) async fn inspect(inner: &Arc<BranchInner>, layout: &Layout) -> Result<()> {
+    let (link, needs_snapshot) = inner.reader().await?;
+    if needs_snapshot {
+        inner.record_snapshot(&link).await?;
     }
     let sql = "SELECT relkind IN ('r', 'p') AND relpersistence <> 't' FROM pg_class WHERE oid = to_regclass($1)";
-    let rows = inner.noting_failure(link.query(sql, &[(&layout.relation, Type::TEXT)]).await)?;
-    let plain = rows.first().is_none_or(|row| row.try_get(0).unwrap_or(false));
-    if layout.schema == inner.site.own_schema() || !plain {
-        let why = if plain {
+    let rows = inner.record_failure(link.query(sql, &[(&layout.relation, Type::TEXT)]).await)?;
+    let is_permanent_table = rows.first().is_none_or(|row| row.try_get(0).unwrap_or(false));
+    if layout.schema == inner.site.own_schema() || !is_permanent_table {
+        let reason = if is_permanent_table {
             "Its schema is reserved for the tables that Atoll creates."
         } else {
             "Only ordinary and partitioned tables that are not temporary can be adopted."
         };
-        return inner.noting_failure(Err(definitions::not_adoptable(&layout.relation, &inner.site.name, why)));
+        return inner.record_failure(Err(definitions::not_adoptable(&layout.relation, &inner.site.name, reason)));
     }
     check(inner, &link, layout).await
 }
 
 /// Counts the rows that do not belong to the fragment, and returns one as an example.
-pub(super) async fn misplaced(inner: &Arc<Inner>, layout: &Layout) -> Result<Belonging> {
-    let Some((belongs, values)) = Condition::of_fragment(layout, layout.fragment) else {
-        return Ok(Belonging::Unknown);
+pub(super) async fn misplaced(inner: &Arc<BranchInner>, layout: &Layout) -> Result<PlacementCheck> {
+    let Some((belongs, values)) = Condition::for_fragment(layout, layout.fragment) else {
+        return Ok(PlacementCheck::Unknown);
     };
-    let (link, ask) = inner.reader().await?;
-    if ask {
-        inner.saw(&link).await?;
+    let (link, needs_snapshot) = inner.reader().await?;
+    if needs_snapshot {
+        inner.record_snapshot(&link).await?;
     }
-    let place = layout.table.fragmentation_positions();
-    let shown: String = layout.key.iter().chain(&place).map(|at| format!(", {}", layout.column(*at))).collect();
+    let fragmentation_key = layout.table.fragmentation_positions();
+    let shown: String =
+        layout.key.iter().chain(&fragmentation_key).map(|at| format!(", {}", layout.column(*at))).collect();
     let sql = format!("SELECT count(*) OVER (){shown} FROM {} WHERE ({belongs}) IS NOT TRUE LIMIT 1", layout.relation);
-    let rows = inner.noting_failure_of(layout, link.query(&sql, &typed(&parameters(&values))).await)?;
-    let Some(row) = rows.first() else { return Ok(Belonging::All) };
-    let unread = |e: tokio_postgres::Error| Error::internal(format!("could not decode row from site: {e}"));
-    let count: i64 = row.try_get(0).map_err(unread)?;
+    let rows = inner.record_table_failure(layout, link.query(&sql, &typed(&parameters(&values))).await)?;
+    let Some(row) = rows.first() else { return Ok(PlacementCheck::All) };
+    let decode_error = |e: tokio_postgres::Error| Error::internal(format!("could not decode row from site: {e}"));
+    let count: i64 = row.try_get(0).map_err(decode_error)?;
     let read = |from: usize, columns: &[usize]| -> Result<Vec<Value>> {
         let columns = columns.iter().enumerate();
         columns
-            .map(|(n, at)| match row.try_get::<_, Raw<'_>>(from + n).map_err(unread)? {
+            .map(|(n, at)| match row.try_get::<_, Raw<'_>>(from + n).map_err(decode_error)? {
                 Raw(Some(bytes)) => values::decode(layout.ty(*at), bytes),
                 Raw(None) => Ok(Value::Null),
             })
             .collect()
     };
-    Ok(Belonging::AllBut(Misplaced {
+    Ok(PlacementCheck::AllBut(Misplaced {
         rows: u64::try_from(count).unwrap_or_default(),
         key: read(1, &layout.key)?,
-        place: read(1 + layout.key.len(), &place)?,
+        place: read(1 + layout.key.len(), &fragmentation_key)?,
     }))
 }
 
 /// Deletes all rows. Unlike the server's TRUNCATE, this leaves the rows visible to older snapshots and does not wait
 /// for readers.
-pub(super) async fn clear(inner: &Arc<Inner>, layout: &Layout) -> Result<()> {
+pub(super) async fn clear(inner: &Arc<BranchInner>, layout: &Layout) -> Result<()> {
     let link = inner.writer().await?;
-    inner.writes(&layout.table)?;
+    inner.prepare_write(&layout.table)?;
     let outcome = link.execute(&format!("DELETE FROM {}", layout.relation)).await;
-    inner.noting_failure_of(layout, outcome)
+    inner.record_table_failure(layout, outcome)
 }

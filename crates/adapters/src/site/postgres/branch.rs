@@ -12,24 +12,24 @@
 //! scans. A savepoint reaches the server no later than the next statement, so a rollback to it is always possible.
 
 use super::connection::Link;
-use super::error::of_table;
+use super::error::with_user_names;
+use super::last_write::LastWriteCache;
 use super::layout::Layout;
-use super::own::Own;
 use super::query::Statement;
-use super::site::Shared;
+use super::site::SharedSite;
 use super::snapshot::Snapshot;
 use super::values::Raw;
 use super::{adopt, define, digest, lock, scan, values, write};
-use crate::site::branch::{Phase, Return, State, lost_commit, may_write};
-use crate::site::locks::Claims;
+use crate::site::branch::{Phase, SavepointRollback, State, check_writable, lost_commit};
+use crate::site::locks::ValueLocks;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Belonging, Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PreparedName,
-    Replica, RowChange, ScanRequest,
+    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck,
+    PreparedName, Replica, RowChange, ScanRequest,
 };
 use parking_lot::Mutex;
 use std::fmt::Write as _;
@@ -37,7 +37,7 @@ use std::sync::Arc;
 
 /// The snapshot in which the current statement has read, as far as it is known.
 #[derive(Clone, Default, Debug)]
-pub(super) enum Seen {
+pub(super) enum ReadSnapshot {
     /// The statement has read nothing.
     #[default]
     Nothing,
@@ -50,38 +50,38 @@ pub(super) enum Seen {
 /// The PostgreSQL-specific state of a branch's reads.
 #[derive(Default)]
 struct Reads {
-    seen: Seen,
+    read_snapshot: ReadSnapshot,
     /// The number of rollbacks to a savepoint so far. Each closes the cursors that were opened after its savepoint.
-    returns: u64,
+    savepoint_rollbacks: u64,
 }
 
 /// The state of a branch, shared with its scans.
-pub(super) struct Inner {
-    pub(super) site: Arc<Shared>,
+pub(super) struct BranchInner {
+    pub(super) site: Arc<SharedSite>,
     pub(super) options: BranchOptions,
     state: Mutex<State<Link, Reads>>,
     /// Held while a server transaction is started or ended, so that the branch has only one.
-    turn: tokio::sync::Mutex<()>,
+    transaction_lock: tokio::sync::Mutex<()>,
     /// The value locks held.
-    pub(super) claims: Claims,
-    pub(super) ended: Mutex<lock::Ended>,
-    pub(super) own: Own,
+    pub(super) value_locks: ValueLocks,
+    pub(super) ended: Mutex<lock::EndedTransactions>,
+    pub(super) own: LastWriteCache,
 }
 
 /// The owning handle of a branch. Dropping it rolls the transaction back.
-pub(super) struct PostgresBranch(Arc<Inner>);
+pub(super) struct PostgresBranch(Arc<BranchInner>);
 
 impl PostgresBranch {
-    pub(super) fn new(site: Arc<Shared>, options: BranchOptions) -> Self {
+    pub(super) fn new(site: Arc<SharedSite>, options: BranchOptions) -> Self {
         let state = State::new(site.clock());
-        PostgresBranch(Arc::new(Inner {
+        PostgresBranch(Arc::new(BranchInner {
             site,
             options,
             state: Mutex::new(state),
-            turn: tokio::sync::Mutex::default(),
-            claims: Claims::default(),
+            transaction_lock: tokio::sync::Mutex::default(),
+            value_locks: ValueLocks::default(),
             ended: Mutex::default(),
-            own: Own::default(),
+            own: LastWriteCache::default(),
         }))
     }
 }
@@ -92,45 +92,45 @@ impl Drop for PostgresBranch {
     }
 }
 
-impl Inner {
+impl BranchInner {
     /// Returns the transaction in which to read. If the flag is true, the caller must record the snapshot with or
-    /// before its first read ([`Inner::saw`]).
+    /// before its first read ([`BranchInner::record_snapshot`]).
     pub(super) async fn reader(&self) -> Result<(Arc<Link>, bool)> {
-        let link = self.reader_of_rows().await?;
-        self.noting_failure(link.settle().await)?;
+        let link = self.untracked_reader().await?;
+        self.record_failure(link.flush_deferred().await)?;
         let mut state = self.state.lock();
-        let ask = self.options.isolation == Isolation::ReadCommitted
+        let needs_snapshot = self.options.isolation == Isolation::ReadCommitted
             && state.phase == Phase::Writing
-            && matches!(state.reads.seen, Seen::Nothing);
-        if ask {
-            state.reads.seen = Seen::Unknown;
+            && matches!(state.reads.read_snapshot, ReadSnapshot::Nothing);
+        if needs_snapshot {
+            state.reads.read_snapshot = ReadSnapshot::Unknown;
         }
-        Ok((link, ask))
+        Ok((link, needs_snapshot))
     }
 
-    /// Like [`Inner::reader`], for rows that the statement will not lock, so that the snapshot need not be recorded.
-    pub(super) async fn reader_of_rows(&self) -> Result<Arc<Link>> {
-        let _turn = self.turn.lock().await;
+    /// Like [`BranchInner::reader`], for rows that the statement will not lock, so that the snapshot need not be recorded.
+    pub(super) async fn untracked_reader(&self) -> Result<Arc<Link>> {
+        let _guard = self.transaction_lock.lock().await;
         self.state.lock().check()?;
         let phase = self.state.lock().phase;
         if self.options.isolation != Isolation::ReadCommitted || phase == Phase::Writing {
-            self.writing().await
+            self.main_transaction().await
         } else {
-            self.reading().await
+            self.read_transaction().await
         }
     }
 
     /// Returns the transaction in which to lock and write.
     pub(super) async fn writer(&self) -> Result<Arc<Link>> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.transaction_lock.lock().await;
         self.state.lock().check()?;
         self.state.lock().locked = true;
-        self.writing().await
+        self.main_transaction().await
     }
 
-    async fn reading(&self) -> Result<Arc<Link>> {
-        let begin = self.begin(" ISOLATION LEVEL REPEATABLE READ READ ONLY");
-        let (link, stale) = self.state.lock().take_reading();
+    async fn read_transaction(&self) -> Result<Arc<Link>> {
+        let begin = self.begin_command(" ISOLATION LEVEL REPEATABLE READ READ ONLY");
+        let (link, stale) = self.state.lock().take_read_link();
         let link = match link {
             Some(link) if !stale => link,
             // Reuse the connection only if no scan of an earlier statement still needs its snapshot.
@@ -140,10 +140,10 @@ impl Inner {
             }
             _ => Arc::new(Link::begin(&self.site.pool, &begin).await?),
         };
-        self.state.lock().read_in(link)
+        self.state.lock().set_read_link(link)
     }
 
-    async fn writing(&self) -> Result<Arc<Link>> {
+    async fn main_transaction(&self) -> Result<Arc<Link>> {
         let (link, phase) = {
             let state = self.state.lock();
             (state.link.clone(), state.phase)
@@ -151,26 +151,26 @@ impl Inner {
         let link = match (phase, link) {
             (Phase::Writing, Some(link)) => link,
             (_, reading) => {
-                let link = self.begin_writing(reading).await?;
-                self.state.lock().write_in(link)?
+                let link = self.begin_main_transaction(reading).await?;
+                self.state.lock().set_write_link(link)?
             }
         };
-        self.noting_failure(self.mark_savepoints(&link).await)?;
+        self.record_failure(self.send_savepoints(&link).await)?;
         Ok(link)
     }
 
     /// Sends the pending savepoint commands, which must precede the next statement.
-    async fn mark_savepoints(&self, link: &Link) -> Result<()> {
-        let commands = self.state.lock().outstanding();
+    async fn send_savepoints(&self, link: &Link) -> Result<()> {
+        let commands = self.state.lock().take_savepoint_commands();
         if let Some(commands) = commands {
             // A deferred insert belongs before these savepoints.
-            link.settle().await?;
+            link.flush_deferred().await?;
             link.send(&commands);
         }
         Ok(())
     }
 
-    async fn begin_writing(&self, reading: Option<Arc<Link>>) -> Result<Arc<Link>> {
+    async fn begin_main_transaction(&self, reading: Option<Arc<Link>>) -> Result<Arc<Link>> {
         let level = match self.options.isolation {
             // READ COMMITTED is the default on Atoll's connections.
             Isolation::ReadCommitted => "",
@@ -178,10 +178,10 @@ impl Inner {
             Isolation::Serializable => " ISOLATION LEVEL SERIALIZABLE",
         };
         let level = if self.options.read_only { format!("{level} READ ONLY") } else { level.to_owned() };
-        let begin = self.begin(&level);
+        let begin = self.begin_command(&level);
         if let Some(reading) = reading {
             if !self.state.lock().stale {
-                self.saw(&reading).await?;
+                self.record_snapshot(&reading).await?;
             }
             self.state.lock().link = None;
             // Reuse the connection only if no scan of this statement still needs it.
@@ -193,7 +193,7 @@ impl Inner {
         Ok(Arc::new(Link::begin(&self.site.pool, &begin).await?))
     }
 
-    fn begin(&self, level: &str) -> String {
+    fn begin_command(&self, level: &str) -> String {
         let mut begin = format!("BEGIN{level}");
         let timeout = self.options.lock_timeout;
         // Connections start with the default lock timeout.
@@ -210,55 +210,55 @@ impl Inner {
     }
 
     /// Fetches and records the snapshot of the statement's reads.
-    pub(super) async fn saw(&self, link: &Link) -> Result<()> {
+    pub(super) async fn record_snapshot(&self, link: &Link) -> Result<()> {
         let snapshot = self.snapshot_of(link).await?;
-        self.state.lock().reads.seen = Seen::Since(snapshot);
+        self.state.lock().reads.read_snapshot = ReadSnapshot::Since(snapshot);
         Ok(())
     }
 
     /// Returns the snapshot that the connection's transaction is using, or that its next statement would take.
     pub(super) async fn snapshot_of(&self, link: &Link) -> Result<Snapshot> {
-        let rows = self.noting_failure(link.query("SELECT pg_current_snapshot()::text", &[]).await)?;
+        let rows = self.record_failure(link.query("SELECT pg_current_snapshot()::text", &[]).await)?;
         let text: String = rows.first().and_then(|row| row.try_get(0).ok()).unwrap_or_default();
-        let strange = || Error::internal(format!("site \"{}\" returned invalid snapshot {text:?}", self.site.name.0));
-        Snapshot::parse(&text).ok_or_else(strange)
+        let invalid = || Error::internal(format!("site \"{}\" returned invalid snapshot {text:?}", self.site.name.0));
+        Snapshot::parse(&text).ok_or_else(invalid)
     }
 
-    /// Returns the number of savepoint rollbacks so far. Pass it to [`Inner::close_cursor`] for a cursor that is opened
+    /// Returns the number of savepoint rollbacks so far. Pass it to [`BranchInner::close_cursor`] for a cursor that is opened
     /// now.
-    pub(super) fn returns(&self) -> u64 {
-        self.state.lock().reads.returns
+    pub(super) fn savepoint_rollbacks(&self) -> u64 {
+        self.state.lock().reads.savepoint_rollbacks
     }
 
     /// Closes a cursor if it certainly still exists. Closing a missing cursor would abort the transaction.
-    pub(super) fn close_cursor(&self, link: &Link, name: &str, returns: u64) {
+    pub(super) fn close_cursor(&self, link: &Link, name: &str, savepoint_rollbacks: u64) {
         let state = self.state.lock();
         // Holding the lock prevents a rollback to a savepoint between the check and the command.
-        if state.reads.returns == returns && state.check().is_ok() {
+        if state.reads.savepoint_rollbacks == savepoint_rollbacks && state.check().is_ok() {
             link.send(&format!("CLOSE {name}"));
         }
     }
 
-    pub(super) fn seen(&self) -> Seen {
-        self.state.lock().reads.seen.clone()
+    pub(super) fn read_snapshot(&self) -> ReadSnapshot {
+        self.state.lock().reads.read_snapshot.clone()
     }
 
     /// Records a failure, after which only a rollback is allowed. `InFailedTransaction` is replaced by the branch's
     /// first error.
-    pub(super) fn noting_failure<T>(&self, outcome: Result<T>) -> Result<T> {
+    pub(super) fn record_failure<T>(&self, outcome: Result<T>) -> Result<T> {
         outcome.map_err(|error| self.state.lock().fail(error))
     }
 
-    /// Like [`Inner::noting_failure`], but also replaces the site's constraint names with the user's.
-    pub(super) fn noting_failure_of<T>(&self, layout: &Layout, outcome: Result<T>) -> Result<T> {
-        self.noting_failure(outcome.map_err(|e| of_table(e, &layout.table, |name| layout.constraint(name))))
+    /// Like [`BranchInner::record_failure`], but also replaces the site's constraint names with the user's.
+    pub(super) fn record_table_failure<T>(&self, layout: &Layout, outcome: Result<T>) -> Result<T> {
+        self.record_failure(outcome.map_err(|e| with_user_names(e, &layout.table, |name| layout.constraint(name))))
     }
 
     /// Checks that writing is allowed, and marks the branch as having written.
-    pub(super) fn writes(&self, table: &Table) -> Result<()> {
-        may_write(&self.options, table)?;
+    pub(super) fn prepare_write(&self, table: &Table) -> Result<()> {
+        check_writable(&self.options, table)?;
         self.state.lock().wrote = true;
-        self.own.forget();
+        self.own.clear();
         Ok(())
     }
 
@@ -276,14 +276,14 @@ impl Inner {
     /// Tracks the upcoming rollback if the transaction holds locks.
     fn expect_rollback(&self, link: &Link, has_locks: bool) {
         if has_locks {
-            link.count_among(&self.site.rollbacks);
+            link.track_rollback(&self.site.rollbacks);
         }
     }
 
     /// Ends the branch and returns its transaction for committing or preparing. Returns `None` if there is nothing to
     /// commit. If `always` is true, a write transaction is returned even if it has not written.
-    async fn last(&self, always: bool) -> Result<Option<Arc<Link>>> {
-        let _turn = self.turn.lock().await;
+    async fn take_for_commit(&self, always: bool) -> Result<Option<Arc<Link>>> {
+        let _guard = self.transaction_lock.lock().await;
         let mut state = self.state.lock();
         let outcome = state.check();
         let link = state.end();
@@ -308,15 +308,15 @@ impl Inner {
     async fn end_with(&self, link: &Link, command: &str) -> Result<()> {
         // Pending savepoints no longer matter, but a pending rollback to one must be sent. That rollback has already
         // discarded any earlier deferred insert.
-        let returning = self.state.lock().returning();
-        if let Some(returning) = returning {
-            link.send(&returning);
+        let rollback_command = self.state.lock().take_rollback_command();
+        if let Some(rollback_command) = rollback_command {
+            link.send(&rollback_command);
         }
         // In a failed transaction, COMMIT would roll back and report success. The empty SELECT raises an error instead.
         let check = if link.may_have_failed() { "SELECT; " } else { "" };
         let outcome = link.execute(&format!("{check}{command}")).await;
         match &outcome {
-            Ok(()) => link.ended(),
+            Ok(()) => link.mark_ended(),
             Err(_) => link.rollback(),
         }
         outcome
@@ -361,18 +361,18 @@ impl Branch for PostgresBranch {
         }
         let mut state = self.0.state.lock();
         state.stale = true;
-        state.reads.seen = Seen::Nothing;
+        state.reads.read_snapshot = ReadSnapshot::Nothing;
         state.snapshot = self.0.site.clock();
         self.0.ended.lock().begin_statement();
     }
 
     async fn take_snapshot(&self) -> Result<()> {
         let inner = &self.0;
-        let (link, ask) = inner.reader().await?;
-        let each_its_own =
+        let (link, needs_snapshot) = inner.reader().await?;
+        let has_snapshot_per_statement =
             inner.options.isolation == Isolation::ReadCommitted && inner.state.lock().phase == Phase::Writing;
         // The server takes the snapshot at the first statement of any kind.
-        if ask || !each_its_own { inner.saw(&link).await } else { Ok(()) }
+        if needs_snapshot || !has_snapshot_per_statement { inner.record_snapshot(&link).await } else { Ok(()) }
     }
 
     async fn get(&self, at: &Replica, key: &[Value]) -> Result<Option<Row>> {
@@ -384,8 +384,8 @@ impl Branch for PostgresBranch {
     }
 
     fn query(&self, query: SiteQuery) -> Result<BatchStream> {
-        let asked = Statement::new(&query, |replica| self.0.site.layout(replica))?;
-        Ok(scan::query(self.0.clone(), &query, asked))
+        let statement = Statement::new(&query, |replica| self.0.site.layout(replica))?;
+        Ok(scan::query(self.0.clone(), &query, statement))
     }
 
     async fn lock(&self, at: &Replica, keys: &[Vec<Value>], mode: LockMode, wait: LockWait) -> Result<Vec<LockedRow>> {
@@ -418,12 +418,12 @@ impl Branch for PostgresBranch {
         define::define(&self.0, &*self.0.site.layout(at)?, before).await
     }
 
-    async fn misplaced(&self, at: &Replica) -> Result<Belonging> {
+    async fn misplaced(&self, at: &Replica) -> Result<PlacementCheck> {
         adopt::misplaced(&self.0, &*self.0.site.layout(at)?).await
     }
 
-    async fn own_digest(&self, at: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
-        digest::of_range(&self.0, &*self.0.site.layout(at)?, range).await
+    async fn native_digest(&self, at: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
+        digest::range_digest(&self.0, &*self.0.site.layout(at)?, range).await
     }
 
     async fn drift(&self, at: &Replica) -> Result<Vec<Drift>> {
@@ -439,7 +439,7 @@ impl Branch for PostgresBranch {
     }
 
     fn lock_owner(&self) -> u64 {
-        self.0.state.lock().writing().map_or(0, |link| link.process())
+        self.0.state.lock().write_link().map_or(0, |link| link.process())
     }
 
     fn blocked_by(&self) -> Vec<u64> {
@@ -453,13 +453,13 @@ impl Branch for PostgresBranch {
     fn rollback_to(&self, savepoint: u64) {
         let mut state = self.0.state.lock();
         let Some(returned) = state.rollback_to(savepoint) else { return };
-        if returned == Return::AtServer {
+        if returned == SavepointRollback::AtServer {
             // A deferred insert came after the savepoint. Otherwise it would have been sent before it.
-            state.link.iter().for_each(|link| link.forget_held());
-            state.reads.returns += 1;
+            state.link.iter().for_each(|link| link.discard_deferred());
+            state.reads.savepoint_rollbacks += 1;
         }
-        self.0.claims.forget();
-        self.0.own.forget();
+        self.0.value_locks.clear_index_locks();
+        self.0.own.clear();
     }
 
     fn has_writes(&self) -> bool {
@@ -473,7 +473,7 @@ impl Branch for PostgresBranch {
     async fn commit(&self) -> Result<Timestamp> {
         let serializable = self.0.options.isolation == Isolation::Serializable;
         let wrote = self.has_writes();
-        let Some(link) = self.0.last(serializable).await? else { return Ok(self.0.site.clock()) };
+        let Some(link) = self.0.take_for_commit(serializable).await? else { return Ok(self.0.site.clock()) };
         match self.0.end_with(&link, "COMMIT").await {
             Ok(()) => Ok(self.0.site.clock()),
             Err(error) if error.kind() == ErrorKind::SiteUnavailable && wrote => Err(lost_commit(&self.0.site.name)),
@@ -483,7 +483,7 @@ impl Branch for PostgresBranch {
 
     async fn prepare(&self, name: &PreparedName) -> Result<()> {
         // Prepare even if the branch has only locked or read, because its locks must be held until the end.
-        let Some(link) = self.0.last(true).await? else { return Ok(()) };
+        let Some(link) = self.0.take_for_commit(true).await? else { return Ok(()) };
         match self.0.end_with(&link, &format!("PREPARE TRANSACTION '{name}'")).await {
             Ok(()) => Ok(()),
             Err(error) if error.kind() != ErrorKind::NotInPrerequisiteState => Err(error),

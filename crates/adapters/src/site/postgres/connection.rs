@@ -17,7 +17,7 @@ use super::tls::Tls;
 use super::values::{Encoded, Parameter, param_type};
 use crate::site::branch::ended;
 use crate::site::name::SiteName;
-use crate::site::rollbacks::{Rollback, Rollbacks};
+use crate::site::rollbacks::{PendingRollbacks, RollbackGuard};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use bytes::Bytes;
 use futures::future::{BoxFuture, MaybeDone, OptionFuture, Shared, join, maybe_done};
@@ -55,14 +55,14 @@ impl Connection {
 
     /// Returns a cached prepared statement. The parameter types must match too, because replacing a column can change
     /// them without changing the text.
-    fn known(&self, sql: &str, types: &[Type]) -> Option<Statement> {
-        self.statements.lock().get(sql).filter(|known| known.params() == types).cloned()
+    fn cached_statement(&self, sql: &str, types: &[Type]) -> Option<Statement> {
+        self.statements.lock().get(sql).filter(|cached| cached.params() == types).cloned()
     }
 
     /// Prepares a statement, or returns it from the cache.
     async fn prepare(&self, sql: &str, types: &[Type]) -> Result<Statement, tokio_postgres::Error> {
-        if let Some(known) = self.known(sql, types) {
-            return Ok(known);
+        if let Some(cached) = self.cached_statement(sql, types) {
+            return Ok(cached);
         }
         let statement = Box::pin(self.client.prepare_typed(sql, types)).await?;
         let mut statements = self.statements.lock();
@@ -75,20 +75,20 @@ impl Connection {
 }
 
 /// An insert that is sent with the next statement.
-struct Held {
+struct DeferredInsert {
     statement: Statement,
     values: Vec<Encoded>,
 }
 
 /// The deferred insert, if there was one, after it has been sent.
-struct Released<F: Future> {
+struct SentInsert<F: Future> {
     /// The link's count of possible failures before the insert was sent.
-    doubts: usize,
+    possible_failures: usize,
     insert: Option<Pin<Box<MaybeDone<F>>>>,
 }
 
 /// The pending response to a `BEGIN`.
-type Begun = Shared<BoxFuture<'static, Result<()>>>;
+type PendingBegin = Shared<BoxFuture<'static, Result<()>>>;
 
 /// A connection and the transaction that is open on it.
 pub(super) struct Link {
@@ -98,20 +98,20 @@ pub(super) struct Link {
     /// True if the commands sent so far leave a transaction open.
     open: AtomicBool,
     /// The pending `BEGIN`, or `None` once it has succeeded.
-    begun: Mutex<Option<Begun>>,
+    pending_begin: Mutex<Option<PendingBegin>>,
     /// Any code that may send a command holds this lock for reading.
     is_rolled_back: RwLock<bool>,
     /// The number of statements awaiting a response.
-    under_way: AtomicUsize,
+    in_flight: AtomicUsize,
     /// True if a statement was abandoned before its response arrived.
     abandoned: AtomicBool,
     /// Counts the events that may have aborted the transaction: errors, and commands that were not awaited.
-    doubts: AtomicUsize,
+    possible_failures: AtomicUsize,
     /// The number of those events that a later successful statement has ruled out.
-    refuted: AtomicUsize,
-    held: Mutex<Option<Held>>,
+    ruled_out_failures: AtomicUsize,
+    deferred_insert: Mutex<Option<DeferredInsert>>,
     /// Held until the server has completed the rollback.
-    rollback: Mutex<Option<Rollback>>,
+    rollback: Mutex<Option<RollbackGuard>>,
 }
 
 impl Link {
@@ -120,7 +120,7 @@ impl Link {
     /// # Errors
     /// The errors of [`Pool::get`].
     pub(super) async fn begin(pool: &Arc<Pool>, begin: &str) -> Result<Self> {
-        let link = Link::free(pool).await?;
+        let link = Link::autocommit(pool).await?;
         link.open.store(true, Ordering::Relaxed);
         link.send_begin(begin);
         Ok(link)
@@ -130,27 +130,27 @@ impl Link {
     ///
     /// # Errors
     /// The errors of [`Pool::get`].
-    pub(super) async fn free(pool: &Arc<Pool>) -> Result<Self> {
-        Ok(Link::on(pool, pool.get().await?))
+    pub(super) async fn autocommit(pool: &Arc<Pool>) -> Result<Self> {
+        Ok(Link::from_lease(pool, pool.get().await?))
     }
 
-    /// Like [`Link::free`], but returns `None` unless a connection is available without waiting.
-    pub(super) async fn spare(pool: &Arc<Pool>) -> Option<Self> {
-        Some(Link::on(pool, pool.spare().await?))
+    /// Like [`Link::autocommit`], but returns `None` unless a connection is available without waiting.
+    pub(super) async fn try_autocommit(pool: &Arc<Pool>) -> Option<Self> {
+        Some(Link::from_lease(pool, pool.try_get().await?))
     }
 
-    fn on(pool: &Arc<Pool>, lease: Lease) -> Self {
+    fn from_lease(pool: &Arc<Pool>, lease: Lease) -> Self {
         Link {
             lease: Some(lease),
             pool: pool.clone(),
             open: AtomicBool::new(false),
-            begun: Mutex::default(),
+            pending_begin: Mutex::default(),
             is_rolled_back: RwLock::new(false),
-            under_way: AtomicUsize::new(0),
+            in_flight: AtomicUsize::new(0),
             abandoned: AtomicBool::new(false),
-            doubts: AtomicUsize::new(0),
-            refuted: AtomicUsize::new(0),
-            held: Mutex::default(),
+            possible_failures: AtomicUsize::new(0),
+            ruled_out_failures: AtomicUsize::new(0),
+            deferred_insert: Mutex::default(),
             rollback: Mutex::default(),
         }
     }
@@ -184,27 +184,29 @@ impl Link {
             return;
         }
         // If they cannot be sent, the next statement fails too.
-        let answer = self.connection().client.simple_query_raw(commands).now_or_never().and_then(Result::ok);
+        let response = self.connection().client.simple_query_raw(commands).now_or_never().and_then(Result::ok);
         let site = self.pool.site().clone();
-        let begun = |answer: SimpleQueryStream| {
-            answer.try_for_each(|_| std::future::ready(Ok(()))).map(move |end| end.map_err(|e| not_begun(&site, &e)))
+        let begun = |response: SimpleQueryStream| {
+            response
+                .try_for_each(|_| std::future::ready(Ok(())))
+                .map(move |end| end.map_err(|e| begin_error(&site, &e)))
         };
-        *self.begun.lock() = answer.map(|answer| begun(answer).boxed().shared());
-        self.doubts.fetch_add(1, Ordering::Relaxed);
+        *self.pending_begin.lock() = response.map(|response| begun(response).boxed().shared());
+        self.possible_failures.fetch_add(1, Ordering::Relaxed);
     }
 
     fn queue(&self, commands: &str) {
         // The first poll queues the commands on the connection. The driver discards the response.
         let _ = self.connection().client.batch_execute(commands).now_or_never();
-        self.doubts.fetch_add(1, Ordering::Relaxed);
+        self.possible_failures.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns true if the transaction may have failed on the server without the failure having been reported.
     pub(super) fn may_have_failed(&self) -> bool {
         // The order matters: a statement records its failure before it stops counting as in flight.
-        self.under_way.load(Ordering::Acquire) > 0
+        self.in_flight.load(Ordering::Acquire) > 0
             || self.abandoned.load(Ordering::Relaxed)
-            || self.refuted.load(Ordering::Relaxed) < self.doubts.load(Ordering::Relaxed)
+            || self.ruled_out_failures.load(Ordering::Relaxed) < self.possible_failures.load(Ordering::Relaxed)
     }
 
     /// Defers an insert until the next statement. Returns false if the caller must run it instead: it is not prepared
@@ -212,33 +214,33 @@ impl Link {
     ///
     /// # Errors
     /// Fails if a value cannot be represented in the server's type.
-    pub(super) fn hold<'a>(
+    pub(super) fn defer_insert<'a>(
         &self,
         sql: &str,
         row: impl Iterator<Item = (&'a SqlType, &'a Value)> + Clone,
     ) -> Result<bool> {
-        let mut held = self.held.lock();
-        if held.is_some() || !self.open.load(Ordering::Relaxed) || self.is_closed() {
+        let mut deferred = self.deferred_insert.lock();
+        if deferred.is_some() || !self.open.load(Ordering::Relaxed) || self.is_closed() {
             return Ok(false);
         }
         let types: Vec<Type> = row.clone().map(|(ty, _)| param_type(ty)).collect();
-        let Some(statement) = self.connection().known(sql, &types) else { return Ok(false) };
+        let Some(statement) = self.connection().cached_statement(sql, &types) else { return Ok(false) };
         let values = row.map(|(ty, value)| Encoded::new(ty, value)).collect::<Result<_>>()?;
-        *held = Some(Held { statement, values });
+        *deferred = Some(DeferredInsert { statement, values });
         Ok(true)
     }
 
     /// Runs the deferred insert, if any. Call it before using the client directly.
-    pub(super) async fn settle(&self) -> Result<()> {
-        match self.release() {
-            Released { insert: None, .. } => Ok(()),
+    pub(super) async fn flush_deferred(&self) -> Result<()> {
+        match self.send_deferred() {
+            SentInsert { insert: None, .. } => Ok(()),
             released => self.wait(released, pin!(std::future::ready(Ok(())))).await,
         }
     }
 
     /// Discards the deferred insert, which has been rolled back.
-    pub(super) fn forget_held(&self) {
-        *self.held.lock() = None;
+    pub(super) fn discard_deferred(&self) {
+        *self.deferred_insert.lock() = None;
     }
 
     /// Runs commands and waits for them to complete.
@@ -259,7 +261,7 @@ impl Link {
     }
 
     /// Like [`Link::query`], but returns the number of affected rows.
-    pub(super) async fn change(&self, sql: &str, parameters: &[Parameter<'_>]) -> Result<u64> {
+    pub(super) async fn execute_dml(&self, sql: &str, parameters: &[Parameter<'_>]) -> Result<u64> {
         let types: Vec<Type> = parameters.iter().map(|(_, ty)| ty.clone()).collect();
         let values: Vec<&(dyn ToSql + Sync)> = parameters.iter().map(|(value, _)| *value).collect();
         let connection = self.connection();
@@ -272,17 +274,17 @@ impl Link {
 
     /// Sends the deferred insert and waits for a statement. The future is passed by reference because it is large and
     /// would be copied into every enclosing future.
-    async fn run<T>(&self, answer: Pin<&mut impl Future<Output = Result<T, tokio_postgres::Error>>>) -> Result<T> {
-        let released = self.release();
-        self.wait(released, answer).await
+    async fn run<T>(&self, response: Pin<&mut impl Future<Output = Result<T, tokio_postgres::Error>>>) -> Result<T> {
+        let released = self.send_deferred();
+        self.wait(released, response).await
     }
 
     /// Sends the deferred insert, if any. A rollback discards it, so it is never sent outside its transaction.
-    fn release(&self) -> Released<impl Future<Output = Result<(), tokio_postgres::Error>>> {
-        let doubts = self.doubts.load(Ordering::Relaxed);
+    fn send_deferred(&self) -> SentInsert<impl Future<Output = Result<(), tokio_postgres::Error>>> {
+        let possible_failures = self.possible_failures.load(Ordering::Relaxed);
         // Hold the lock until the insert is queued, so that no other statement overtakes it.
-        let mut held = self.held.lock();
-        let insert = held.take().map(|Held { statement, values }| {
+        let mut deferred = self.deferred_insert.lock();
+        let insert = deferred.take().map(|DeferredInsert { statement, values }| {
             let client = &self.connection().client;
             let mut insert = Box::pin(maybe_done(async move {
                 let values: Vec<&(dyn ToSql + Sync)> = values.iter().map(|value| value as _).collect();
@@ -291,42 +293,44 @@ impl Link {
             let _ = insert.as_mut().now_or_never();
             insert
         });
-        Released { doubts, insert }
+        SentInsert { possible_failures, insert }
     }
 
     /// Waits for a statement and the insert before it. Every statement fails in an aborted transaction, so a success
     /// confirms all earlier commands.
     async fn wait<T>(
         &self,
-        Released { doubts, mut insert }: Released<impl Future<Output = Result<(), tokio_postgres::Error>>>,
-        answer: Pin<&mut impl Future<Output = Result<T, tokio_postgres::Error>>>,
+        SentInsert { possible_failures, mut insert }: SentInsert<
+            impl Future<Output = Result<(), tokio_postgres::Error>>,
+        >,
+        response: Pin<&mut impl Future<Output = Result<T, tokio_postgres::Error>>>,
     ) -> Result<T> {
-        let answer = pin!(async {
-            let answer = match &mut insert {
-                None => answer.await,
+        let response = pin!(async {
+            let response = match &mut insert {
+                None => response.await,
                 Some(insert) => {
-                    let ((), answer) = join(insert.as_mut(), answer).await;
-                    insert.as_mut().take_output().unwrap_or(Ok(())).and(answer)
+                    let ((), response) = join(insert.as_mut(), response).await;
+                    insert.as_mut().take_output().unwrap_or(Ok(())).and(response)
                 }
             };
-            answer.map_err(|e| self.failed(&e))
+            response.map_err(|e| self.handle_error(&e))
         });
-        let answer = self.watched(answer).await??;
-        self.refuted.fetch_max(doubts, Ordering::Relaxed);
-        Ok(answer)
+        let response = self.await_response(response).await??;
+        self.ruled_out_failures.fetch_max(possible_failures, Ordering::Relaxed);
+        Ok(response)
     }
 
-    /// Starts a COPY to the site. The caller must wrap it in [`Link::watched`].
+    /// Starts a COPY to the site. The caller must wrap it in [`Link::await_response`].
     pub(super) async fn copy_in(&self, sql: &str) -> Result<CopyInSink<Bytes>> {
         let connection = self.connection();
         let begun = async {
             let statement = connection.prepare(sql, &[]).await?;
             connection.client.copy_in(&statement).await
         };
-        begun.await.map_err(|e| self.failed(&e))
+        begun.await.map_err(|e| self.handle_error(&e))
     }
 
-    /// Returns the driver's client, for streaming results. The caller must wrap its calls in [`Link::watched`].
+    /// Returns the driver's client, for streaming results. The caller must wrap its calls in [`Link::await_response`].
     pub(super) fn client(&self) -> &Client {
         &self.connection().client
     }
@@ -336,10 +340,10 @@ impl Link {
     /// # Errors
     /// `SiteUnavailable` if the site stops responding, `NoActiveTransaction` if the transaction was rolled back, or the
     /// error of `BEGIN`.
-    pub(super) async fn watched<T>(&self, answer: impl Future<Output = T>) -> Result<T> {
-        let mut watch = Watch { link: self, answered: false };
-        self.under_way.fetch_add(1, Ordering::Relaxed);
-        let (mut answer, mut begun) = (pin!(answer), self.begun.lock().clone());
+    pub(super) async fn await_response<T>(&self, response: impl Future<Output = T>) -> Result<T> {
+        let mut guard = InFlightGuard { link: self, completed: false };
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
+        let (mut response, mut begun) = (pin!(response), self.pending_begin.lock().clone());
         // Check on every poll, because a driver future may send at any poll, for example once its statement is
         // prepared.
         let within_transaction = poll_fn(|context| {
@@ -349,21 +353,21 @@ impl Link {
             }
             if let Some(Poll::Ready(outcome)) = begun.as_mut().map(|begun| begun.poll_unpin(context)) {
                 outcome?;
-                (begun, *self.begun.lock()) = (None, None);
+                (begun, *self.pending_begin.lock()) = (None, None);
             }
-            answer.as_mut().poll(context).map(Ok)
+            response.as_mut().poll(context).map(Ok)
         });
-        let answer = self.pool.attended(within_transaction).await??;
-        watch.answered = true;
-        Ok(answer)
+        let response = self.pool.with_liveness_probe(within_transaction).await??;
+        guard.completed = true;
+        Ok(response)
     }
 
     /// Converts a driver error, and records that the transaction may have failed.
-    pub(super) fn failed(&self, error: &tokio_postgres::Error) -> Error {
-        self.doubts.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn handle_error(&self, error: &tokio_postgres::Error) -> Error {
+        self.possible_failures.fetch_add(1, Ordering::Relaxed);
         let site = self.pool.site();
-        let told = site.error(error);
-        if told.kind() == ErrorKind::NotSupported && told.message().starts_with("cached plan") {
+        let converted = site.error(error);
+        if converted.kind() == ErrorKind::NotSupported && converted.message().starts_with("cached plan") {
             self.connection().statements.lock().clear();
             return Error::new(
                 ErrorKind::SerializationFailure,
@@ -371,17 +375,17 @@ impl Link {
             )
             .hint("Retry the transaction.");
         }
-        told
+        converted
     }
 
     /// Records that no rollback is needed, because the transaction has ended or the commands already sent will end it.
-    pub(super) fn ended(&self) {
+    pub(super) fn mark_ended(&self) {
         self.open.store(false, Ordering::Relaxed);
     }
 
     /// Tracks the upcoming rollback of a transaction that holds locks. It is sent by [`Link::rollback`] or when the
     /// link is dropped.
-    pub(super) fn count_among(&self, rollbacks: &Rollbacks) {
+    pub(super) fn track_rollback(&self, rollbacks: &PendingRollbacks) {
         if self.open.load(Ordering::Relaxed) {
             *self.rollback.lock() = Some(rollbacks.begin());
         }
@@ -390,32 +394,33 @@ impl Link {
     /// Starts a rollback without waiting for it. Scans that still hold the link will fail.
     pub(super) fn rollback(&self) {
         // Hold the lock, so that the deferred insert cannot be sent after the rollback.
-        let mut held = self.held.lock();
-        *held = None;
+        let mut deferred = self.deferred_insert.lock();
+        *deferred = None;
         if !self.open.swap(false, Ordering::Relaxed) {
             return;
         }
         *self.is_rolled_back.write() = true;
-        if self.under_way.load(Ordering::Relaxed) > 0 {
+        if self.in_flight.load(Ordering::Relaxed) > 0 {
             self.abandoned.store(true, Ordering::Relaxed);
         }
         if self.abandoned.load(Ordering::Relaxed) {
-            self.cancel_soon();
+            self.spawn_cancel();
         }
         self.queue_rollback();
     }
 
     fn queue_rollback(&self) {
         let Some(rollback) = self.rollback.lock().take() else { return self.queue("ROLLBACK") };
-        if let Some(Ok(answer)) = self.connection().client.simple_query_raw("ROLLBACK").now_or_never() {
-            rollback.until(answer.try_for_each(|_| std::future::ready(Ok(()))).map(drop));
+        if let Some(Ok(response)) = self.connection().client.simple_query_raw("ROLLBACK").now_or_never() {
+            rollback.hold_until(response.try_for_each(|_| std::future::ready(Ok(()))).map(drop));
         }
     }
 
     /// Cancels the running statement in the background.
-    fn cancel_soon(&self) {
+    fn spawn_cancel(&self) {
         let connection = self.connection();
-        let (token, tls, begun) = (connection.client.cancel_token(), connection.tls.clone(), self.begun.lock().clone());
+        let (token, tls, begun) =
+            (connection.client.cancel_token(), connection.tls.clone(), self.pending_begin.lock().clone());
         let cancel = async move {
             OptionFuture::from(begun).await;
             token.cancel_query(tls).await
@@ -429,7 +434,7 @@ impl Link {
 
 /// Converts the error of a failed `BEGIN`. Only an external cancellation can fail it early enough that pipelined
 /// statements run outside a transaction.
-fn not_begun(site: &SiteName, error: &tokio_postgres::Error) -> Error {
+fn begin_error(site: &SiteName, error: &tokio_postgres::Error) -> Error {
     match site.error(error) {
         error if error.kind() == ErrorKind::QueryCanceled => {
             let message = format!(
@@ -449,7 +454,7 @@ impl Drop for Link {
         let abandoned = self.abandoned.load(Ordering::Relaxed);
         if self.open.swap(false, Ordering::Relaxed) {
             if abandoned {
-                self.cancel_soon();
+                self.spawn_cancel();
             }
             self.queue_rollback();
         }
@@ -460,17 +465,17 @@ impl Drop for Link {
     }
 }
 
-struct Watch<'a> {
+struct InFlightGuard<'a> {
     link: &'a Link,
-    answered: bool,
+    completed: bool,
 }
 
-impl Drop for Watch<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
-        if !self.answered {
+        if !self.completed {
             self.link.abandoned.store(true, Ordering::Relaxed);
         }
         // See `may_have_failed`.
-        self.link.under_way.fetch_sub(1, Ordering::Release);
+        self.link.in_flight.fetch_sub(1, Ordering::Release);
     }
 }

@@ -8,7 +8,7 @@
 //! inspected but never altered.
 
 use super::adopt;
-use super::branch::Inner;
+use super::branch::BranchInner;
 use super::connection::Link;
 use super::layout::{Layout, literal, quote, table_name};
 use super::types;
@@ -18,9 +18,9 @@ use std::sync::Arc;
 use tokio_postgres::types::Type;
 
 /// Creates the replica's table, or alters it to match the definition.
-pub(super) async fn define(inner: &Arc<Inner>, layout: &Layout, before: Option<&Table>) -> Result<()> {
+pub(super) async fn define(inner: &Arc<BranchInner>, layout: &Layout, before: Option<&Table>) -> Result<()> {
     if layout.adopted {
-        definitions::keep_adopted(&layout.relation, before, &layout.table)?;
+        definitions::check_adopted_unchanged(&layout.relation, before, &layout.table)?;
         return adopt::inspect(inner, layout).await;
     }
     let link = inner.writer().await?;
@@ -34,9 +34,9 @@ pub(super) async fn define(inner: &Arc<Inner>, layout: &Layout, before: Option<&
     if commands.is_empty() {
         return Ok(());
     }
-    inner.writes(&layout.table)?;
+    inner.prepare_write(&layout.table)?;
     let outcome = link.execute(&commands.join("; ")).await;
-    inner.noting_failure_of(layout, outcome)?;
+    inner.record_table_failure(layout, outcome)?;
     if before.is_some() {
         return Ok(());
     }
@@ -45,41 +45,41 @@ pub(super) async fn define(inner: &Arc<Inner>, layout: &Layout, before: Option<&
 }
 
 /// Checks that the table of a new replica is empty.
-async fn check_empty(inner: &Inner, link: &Link, layout: &Layout) -> Result<()> {
+async fn check_empty(inner: &BranchInner, link: &Link, layout: &Layout) -> Result<()> {
     let sql = format!("SELECT EXISTS (SELECT FROM {})", layout.relation);
-    let rows = inner.noting_failure(link.query(&sql, &[]).await)?;
+    let rows = inner.record_failure(link.query(&sql, &[]).await)?;
     if rows.first().is_some_and(|row| row.try_get(0).ok() == Some(false)) {
         return Ok(());
     }
-    inner.noting_failure(Err(definitions::holds_rows(&layout.relation, &inner.site.name)))
+    inner.record_failure(Err(definitions::table_not_empty(&layout.relation, &inner.site.name)))
 }
 
 /// Builds a new index from the existing rows.
-pub(super) async fn build_index(inner: &Arc<Inner>, layout: &Layout, index: IndexId) -> Result<()> {
-    let definition = definitions::new_index(&layout.table, index, layout.adopted.then_some(&layout.relation))?;
+pub(super) async fn build_index(inner: &Arc<BranchInner>, layout: &Layout, index: IndexId) -> Result<()> {
+    let definition = definitions::index_to_build(&layout.table, index, layout.adopted.then_some(&layout.relation))?;
     let link = inner.writer().await?;
-    inner.writes(&layout.table)?;
+    inner.prepare_write(&layout.table)?;
     let outcome = link.execute(&create_index(layout, definition)?).await;
-    inner.noting_failure_of(layout, outcome)
+    inner.record_table_failure(layout, outcome)
 }
 
 /// Creates the schema in a separate transaction. Otherwise one of two transactions that both create it would block
 /// until the other ends.
-async fn ensure_schema(inner: &Inner, link: &Link, schema: &str) -> Result<()> {
+async fn ensure_schema(inner: &BranchInner, link: &Link, schema: &str) -> Result<()> {
     let known = inner
-        .noting_failure(link.query("SELECT to_regnamespace($1) IS NOT NULL", &[(&quote(schema), Type::TEXT)]).await)?;
+        .record_failure(link.query("SELECT to_regnamespace($1) IS NOT NULL", &[(&quote(schema), Type::TEXT)]).await)?;
     if known.first().is_some_and(|row| row.try_get(0).unwrap_or(false)) {
         return Ok(());
     }
     let link = Link::begin(&inner.site.control, "BEGIN").await?;
     match link.execute(&format!("CREATE SCHEMA IF NOT EXISTS {}; COMMIT", quote(schema))).await {
         Ok(()) => {
-            link.ended();
+            link.mark_ended();
             Ok(())
         }
         // Another transaction created it first.
         Err(error) if matches!(error.kind(), ErrorKind::DuplicateSchema | ErrorKind::UniqueViolation) => Ok(()),
-        Err(error) => inner.noting_failure(Err(error)),
+        Err(error) => inner.record_failure(Err(error)),
     }
 }
 
@@ -108,14 +108,15 @@ fn comment(layout: &Layout) -> String {
 fn create_index(layout: &Layout, index: &Index) -> Result<String> {
     let unique = if index.unique { "UNIQUE " } else { "" };
     let name = quote(&layout.index_name(Some(index.id)));
-    let columns: Vec<String> = layout.order(Some(index.id))?.into_iter().map(|at| layout.ordered(at)).collect();
+    let columns: Vec<String> =
+        layout.index_positions(Some(index.id))?.into_iter().map(|at| layout.ordered(at)).collect();
     Ok(format!("CREATE {unique}INDEX IF NOT EXISTS {name} ON {} ({})", layout.relation, columns.join(", ")))
 }
 
 /// Returns the commands that change the table from the definition `before` to the current one.
 fn alter(layout: &Layout, before: &Table) -> Result<Vec<String>> {
     let table = &layout.table;
-    definitions::keep_types(before, table)?;
+    definitions::check_types_unchanged(before, table)?;
     let (mut commands, relation) = (vec![], &layout.relation);
     for index in before.indexes.iter().filter(|i| table.index(i.id).is_none()) {
         let name = format!("{}_i{}", table_name(layout.fragment), index.id);
@@ -138,7 +139,7 @@ fn alter(layout: &Layout, before: &Table) -> Result<Vec<String>> {
             commands.push(format!("ALTER TABLE {relation} ALTER COLUMN {name} {action} NOT NULL"));
         }
     }
-    definitions::keep_key(before, table)?;
+    definitions::check_key_unchanged(before, table)?;
     if before.name != table.name {
         commands.push(comment(layout));
     }

@@ -6,7 +6,7 @@
 //! Invariant: the server computes a digest only if its text form of every column equals Atoll's. Otherwise the caller
 //! reads the whole replica instead.
 
-use super::branch::Inner;
+use super::branch::BranchInner;
 use super::layout::Layout;
 use super::predicate::{parameters, typed};
 use crate::site::predicate::Condition;
@@ -21,35 +21,39 @@ const SETTINGS: &str = "SET LOCAL datestyle = 'ISO, MDY'; SET LOCAL timezone = '
      SET LOCAL extra_float_digits = 1";
 
 /// Returns the digest of a key range, or `None` if the server cannot produce the canonical text of some column.
-pub(super) async fn of_range(inner: &Arc<Inner>, layout: &Layout, range: &KeyRange) -> Result<Option<Digest>> {
+pub(super) async fn range_digest(
+    inner: &Arc<BranchInner>,
+    layout: &Layout,
+    range: &KeyRange,
+) -> Result<Option<Digest>> {
     let Some(canonical) = canonical(layout) else { return Ok(None) };
-    let (link, ask) = inner.reader().await?;
-    if ask {
-        inner.saw(&link).await?;
+    let (link, needs_snapshot) = inner.reader().await?;
+    if needs_snapshot {
+        inner.record_snapshot(&link).await?;
     }
     link.send(SETTINGS);
-    let (condition, values) = Condition::of_range(layout, &layout.key, range);
+    let (condition, values) = Condition::for_range(layout, &layout.key, range);
     let hash = format!("left(encode(sha256(convert_to({canonical}, 'UTF8')), 'hex'), {HASH_DIGITS})");
     let sql = format!(
         "SELECT count(*), COALESCE(sum(('x' || {hash})::bit({})::bigint), 0)::text FROM {}{condition}",
         4 * HASH_DIGITS,
         layout.relation
     );
-    let rows = inner.noting_failure_of(layout, link.query(&sql, &typed(&parameters(&values))).await)?;
+    let rows = inner.record_table_failure(layout, link.query(&sql, &typed(&parameters(&values))).await)?;
     let read = || -> Option<Digest> {
         let row = rows.first()?;
         let rows: i64 = row.try_get(0).ok()?;
         let sum: String = row.try_get(1).ok()?;
         Some(Digest { rows: rows.try_into().ok()?, sum: sum.parse().ok()? })
     };
-    let unread = || Error::internal(format!("site \"{}\" did not return a valid digest", inner.site.name.0));
-    read().map(Some).ok_or_else(unread)
+    let invalid = || Error::internal(format!("site \"{}\" did not return a valid digest", inner.site.name.0));
+    read().map(Some).ok_or_else(invalid)
 }
 
 /// Returns an SQL expression for the canonical text of a row.
 fn canonical(layout: &Layout) -> Option<String> {
     let piece = |at: usize| {
-        let (column, text) = (layout.column(at), text_of(layout.ty(at), layout.column(at))?);
+        let (column, text) = (layout.column(at), text_expression(layout.ty(at), layout.column(at))?);
         Some(format!("CASE WHEN {column} IS NULL THEN 'N' ELSE octet_length({text})::text || ':' || {text} END"))
     };
     let pieces: Option<Vec<String>> = (0..layout.table.columns.len()).map(piece).collect();
@@ -57,7 +61,7 @@ fn canonical(layout: &Layout) -> Option<String> {
 }
 
 /// Returns an SQL expression that formats a non-NULL value as Atoll does.
-fn text_of(ty: &SqlType, column: &str) -> Option<String> {
+fn text_expression(ty: &SqlType, column: &str) -> Option<String> {
     match ty {
         SqlType::Bool => Some(format!("(CASE WHEN {column} THEN 't' ELSE 'f' END)")),
         // Without `trim_scale`, the text would keep the trailing zeros of the inserted value.

@@ -13,30 +13,30 @@ impl SiteName {
     pub(super) fn error(&self, error: &tokio_postgres::Error) -> Error {
         match error.as_db_error() {
             Some(server) => self.server(server),
-            None if is_lost(error) => self.unavailable(innermost(error)),
-            None if let Some(own) = own(error) => own,
-            None => Error::internal(format!("site \"{}\": {}", self.0, innermost(error))),
+            None if is_lost(error) => self.unavailable(root_cause(error)),
+            None if let Some(inner) = wrapped_error(error) => inner,
+            None => Error::internal(format!("site \"{}\": {}", self.0, root_cause(error))),
         }
     }
 
     /// Converts an error that occurred while connecting.
-    pub(super) fn refused(&self, error: &tokio_postgres::Error) -> Error {
+    pub(super) fn connect_error(&self, error: &tokio_postgres::Error) -> Error {
         match error.as_db_error() {
             Some(server) if *server.code() == SqlState::TOO_MANY_CONNECTIONS => self.server(server),
             Some(server) => self
                 .unavailable(server.message())
                 .detail(format!("The site returned SQLSTATE {}.", server.code().code())),
-            None => self.unavailable(innermost(error)),
+            None => self.unavailable(root_cause(error)),
         }
     }
 
     fn server(&self, server: &DbError) -> Error {
         let state = server.code().code();
-        if is_goodbye(server) {
+        if is_fatal(server) {
             return self.unavailable(server.message());
         }
         let kind = ErrorKind::ALL.iter().copied().find(|kind| kind.sqlstate() == state);
-        let mut error = match kind.or_else(|| similar(state)) {
+        let mut error = match kind.or_else(|| kind_by_class(state)) {
             Some(kind) => Error::new(kind, server.message().to_owned()),
             None => Error::internal(format!("site \"{}\" returned SQLSTATE {state}: {}", self.0, server.message())),
         };
@@ -55,7 +55,7 @@ impl SiteName {
 }
 
 /// Maps a SQLSTATE that has no error kind of its own to a kind of the same class.
-fn similar(state: &str) -> Option<ErrorKind> {
+fn kind_by_class(state: &str) -> Option<ErrorKind> {
     Some(match &state[..2] {
         "08" => ErrorKind::SiteUnavailable,
         "22" => ErrorKind::InvalidParameterValue,
@@ -70,20 +70,20 @@ fn similar(state: &str) -> Option<ErrorKind> {
 }
 
 /// Returns true if the server closes or rejects the connection with this error.
-fn is_goodbye(server: &DbError) -> bool {
+fn is_fatal(server: &DbError) -> bool {
     matches!(server.parsed_severity(), Some(Severity::Fatal | Severity::Panic))
         || [SqlState::ADMIN_SHUTDOWN, SqlState::CRASH_SHUTDOWN, SqlState::CANNOT_CONNECT_NOW].contains(server.code())
 }
 
 /// Extracts an Atoll error that the driver has wrapped, such as a failure to encode a value.
-fn own(error: &tokio_postgres::Error) -> Option<Error> {
+fn wrapped_error(error: &tokio_postgres::Error) -> Option<Error> {
     std::error::Error::source(error)?.downcast_ref::<Error>().cloned()
 }
 
 /// Returns true if the connection is lost.
 fn is_lost(error: &tokio_postgres::Error) -> bool {
     match error.as_db_error() {
-        Some(server) => is_goodbye(server),
+        Some(server) => is_fatal(server),
         None => {
             error.is_closed()
                 || std::error::Error::source(error).is_some_and(|e| e.is::<std::io::Error>())
@@ -92,7 +92,7 @@ fn is_lost(error: &tokio_postgres::Error) -> bool {
     }
 }
 
-fn innermost(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;
@@ -101,7 +101,7 @@ fn innermost(error: &dyn std::error::Error) -> String {
 }
 
 /// Rewrites a unique violation to use the user's names for the constraint and the table.
-pub(super) fn of_table(error: Error, table: &Table, names: impl Fn(&str) -> Option<String>) -> Error {
+pub(super) fn with_user_names(error: Error, table: &Table, names: impl Fn(&str) -> Option<String>) -> Error {
     if error.kind() != ErrorKind::UniqueViolation {
         return error;
     }

@@ -4,11 +4,11 @@
 //! assigns a new fragment id, does not conflict with purging the old table. Renaming a table does not rename it at the
 //! site; its COMMENT records the user's name. An adopted table keeps its name and is never dropped.
 
-use super::own::ReadBack;
-use super::reads::Reads;
+use super::last_write::ReadBackPredictor;
+use super::reads::PointReaders;
 use super::types;
 use crate::site::columns;
-use crate::site::orders;
+use crate::site::index_columns;
 use arrow_schema::SchemaRef;
 use atoll_model::{Error, FragmentId, IndexId, Result, SqlType, Table};
 use atoll_ports::site::Replica;
@@ -32,15 +32,15 @@ pub(super) struct Layout {
     pub(super) insert: String,
     /// True if the server cannot reject a row of the right types and there is no other replica. An insert then need not
     /// be awaited.
-    pub(super) takes_any_row: bool,
+    pub(super) can_defer_insert: bool,
     /// The positions of the key columns.
     pub(super) key: Vec<usize>,
     /// The condition that the key equals the first parameters.
-    pub(super) by_key: String,
+    pub(super) key_condition: String,
     /// The batchers for lookups by key in this table.
-    pub(super) reads: Reads,
+    pub(super) reads: PointReaders,
     /// Tracks whether transactions read a row back after changing it.
-    pub(super) read_back: ReadBack,
+    pub(super) read_back: ReadBackPredictor,
     /// The collations of an adopted table's columns, fetched on first use.
     pub(super) collations: OnceLock<Vec<u32>>,
 }
@@ -87,8 +87,8 @@ impl Layout {
         let columns = names.join(", ");
         let values: Vec<String> = (1..=table.columns.len()).map(|n| format!("${n}")).collect();
         Ok(Layout {
-            takes_any_row: is_only_copy && adopted.is_none() && table.has_hidden_key() && table.indexes.is_empty(),
-            by_key: equal(&names, &key, 1),
+            can_defer_insert: is_only_copy && adopted.is_none() && table.has_hidden_key() && table.indexes.is_empty(),
+            key_condition: equal(&names, &key, 1),
             insert: format!("INSERT INTO {relation} ({columns}) VALUES ({})", values.join(", ")),
             relation,
             names,
@@ -98,8 +98,8 @@ impl Layout {
             schema: schema.to_owned(),
             key,
             table: table.clone(),
-            reads: Reads::default(),
-            read_back: ReadBack::default(),
+            reads: PointReaders::default(),
+            read_back: ReadBackPredictor::default(),
             collations: OnceLock::new(),
         })
     }
@@ -115,7 +115,7 @@ impl Layout {
     }
 
     /// Returns a condition such as `"a" = $1 AND "b" = $2` for the given columns, numbering parameters from `first`.
-    pub(super) fn equal(&self, positions: &[usize], first: usize) -> String {
+    pub(super) fn equality_condition(&self, positions: &[usize], first: usize) -> String {
         equal(&self.names, positions, first)
     }
 
@@ -131,8 +131,8 @@ impl Layout {
     }
 
     /// Returns the column positions of an index, or of the key if `index` is `None`.
-    pub(super) fn order(&self, index: Option<IndexId>) -> Result<Vec<usize>> {
-        orders::positions(&self.table, index)
+    pub(super) fn index_positions(&self, index: Option<IndexId>) -> Result<Vec<usize>> {
+        index_columns::positions(&self.table, index)
     }
 
     /// Returns the site's name for an index, or for the primary key if `index` is `None`.

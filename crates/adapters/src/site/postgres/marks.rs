@@ -5,7 +5,7 @@
 
 use super::connection::Link;
 use super::layout::quote;
-use super::site::Shared;
+use super::site::SharedSite;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::site::StoredMark;
 use tokio_postgres::types::Type;
@@ -28,7 +28,7 @@ struct Inspection {
     may_read: Option<bool>,
 }
 
-fn table(site: &Shared) -> String {
+fn table(site: &SharedSite) -> String {
     format!("{}.atoll_marks", quote(site.own_schema()))
 }
 
@@ -36,7 +36,7 @@ fn unreadable(error: tokio_postgres::Error) -> Error {
     Error::internal(format!("could not read ownership marker: {error}"))
 }
 
-async fn inspect(site: &Shared, link: &Link) -> Result<Inspection> {
+async fn inspect(site: &SharedSite, link: &Link) -> Result<Inspection> {
     let schema = site.own_schema();
     let rows = link.query(INSPECT, &[(&schema, Type::TEXT)]).await?;
     let row = rows.first().ok_or_else(|| Error::internal("a query without FROM returned no row"))?;
@@ -47,8 +47,8 @@ async fn inspect(site: &Shared, link: &Link) -> Result<Inspection> {
     })
 }
 
-pub(super) async fn read(site: &Shared, name: &str) -> Result<StoredMark> {
-    let link = Link::free(&site.control).await?;
+pub(super) async fn read(site: &SharedSite, name: &str) -> Result<StoredMark> {
+    let link = Link::autocommit(&site.control).await?;
     let found = inspect(site, &link).await?;
     if found.is_read_only || found.may_read == Some(false) {
         return Ok(StoredMark::Inaccessible);
@@ -64,12 +64,12 @@ pub(super) async fn read(site: &Shared, name: &str) -> Result<StoredMark> {
     }
 }
 
-pub(super) async fn swap(site: &Shared, name: &str, old: Option<&str>, new: &str) -> Result<bool> {
-    let link = Link::free(&site.control).await?;
+pub(super) async fn swap(site: &SharedSite, name: &str, old: Option<&str>, new: &str) -> Result<bool> {
+    let link = Link::autocommit(&site.control).await?;
     let table = table(site);
     if let Some(old) = old {
         let sql = format!("UPDATE {table} SET mark = $2 WHERE name = $1 AND mark = $3 AND {COMMIT_LOCALLY}");
-        return Ok(link.change(&sql, &[(&name, Type::TEXT), (&new, Type::TEXT), (&old, Type::TEXT)]).await? == 1);
+        return Ok(link.execute_dml(&sql, &[(&name, Type::TEXT), (&new, Type::TEXT), (&old, Type::TEXT)]).await? == 1);
     }
     let found = inspect(site, &link).await?;
     if !found.has_schema {
@@ -80,7 +80,7 @@ pub(super) async fn swap(site: &Shared, name: &str, old: Option<&str>, new: &str
             .await?;
     }
     let sql = format!("INSERT INTO {table} (name, mark) SELECT $1, $2 WHERE {COMMIT_LOCALLY} ON CONFLICT DO NOTHING");
-    Ok(link.change(&sql, &[(&name, Type::TEXT), (&new, Type::TEXT)]).await? == 1)
+    Ok(link.execute_dml(&sql, &[(&name, Type::TEXT), (&new, Type::TEXT)]).await? == 1)
 }
 
 async fn create(link: &Link, command: &str) -> Result<()> {

@@ -5,20 +5,20 @@
 
 use super::connection::Link;
 use super::layout::{Layout, quote};
-use super::site::Shared;
-use crate::site::member::{self, Flaw};
+use super::site::SharedSite;
+use crate::site::member::{self, UnmetRequirement};
 use atoll_model::{Error, Result};
 use tokio_postgres::Row;
 use tokio_postgres::types::{FromSql, Type};
 
-const SERVER: &str = "SELECT pg_is_in_recovery(), current_setting('default_transaction_read_only')::bool, \
+const SERVER_STATUS_SQL: &str = "SELECT pg_is_in_recovery(), current_setting('default_transaction_read_only')::bool, \
      current_setting('fsync')::bool, session_user::text, current_database()::text, \
      ARRAY(SELECT s.subname::text FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid \
            WHERE s.subenabled AND d.datname = current_database() ORDER BY 1)";
 
 /// Lists each problem of a table and the statement that fixes it. Child tables are included, because they hold its
 /// rows. An object that a partition inherits can only be dropped on the ancestor.
-const TABLE: &str = "WITH RECURSIVE below(id) AS ( \
+const TABLE_PROBLEMS_SQL: &str = "WITH RECURSIVE below(id) AS ( \
          SELECT to_regclass($1)::oid UNION SELECT inhrelid FROM pg_inherits JOIN below ON inhparent = id), \
      family(id) AS (SELECT id FROM below UNION SELECT relid::oid FROM pg_partition_ancestors(to_regclass($1))), \
      found(what, mend, name, owner) AS ( \
@@ -36,18 +36,18 @@ const TABLE: &str = "WITH RECURSIVE below(id) AS ( \
      FROM found f, pg_identify_object('pg_class'::regclass, owner, 0) o ORDER BY what = '%2$s is unlogged', 1";
 
 /// Checks that the database accepts writes, flushes commits, and does not replicate from another server.
-pub(super) async fn check_server(site: &Shared) -> Result<()> {
-    let rows = Link::free(&site.control).await?.query(SERVER, &[]).await?;
+pub(super) async fn check_server(site: &SharedSite) -> Result<()> {
+    let rows = Link::autocommit(&site.control).await?.query(SERVER_STATUS_SQL, &[]).await?;
     let row = rows.first().ok_or_else(|| Error::internal("site did not return its settings"))?;
-    let mut flaws = vec![];
+    let mut problems = vec![];
     if cell(row, 0)? {
-        flaws.push(Flaw::new("it is a standby").run("SELECT pg_promote()"));
+        problems.push(UnmetRequirement::new("it is a standby").with_fix("SELECT pg_promote()"));
     }
     if cell(row, 1)? {
         // A setting for a role in a database overrides all others. The session that applies the fix may be read-only
         // too.
         let (role, database) = (quote(cell(row, 3)?), quote(cell(row, 4)?));
-        flaws.push(Flaw::new("it is read-only (default_transaction_read_only)").run(format!(
+        problems.push(UnmetRequirement::new("it is read-only (default_transaction_read_only)").with_fix(format!(
             "BEGIN READ WRITE; SET default_transaction_read_only = off; \
              ALTER ROLE {role} IN DATABASE {database} SET default_transaction_read_only = off; COMMIT"
         )));
@@ -56,21 +56,27 @@ pub(super) async fn check_server(site: &Shared) -> Result<()> {
         site.control.close_idle();
     }
     if !cell::<bool>(row, 2)? {
-        let flaw = Flaw::new("it does not flush its commits (fsync = off)");
-        flaws.push(flaw.run("ALTER SYSTEM SET fsync = on; SELECT pg_reload_conf()").configure("fsync", "on"));
+        let problem = UnmetRequirement::new("it does not flush its commits (fsync = off)");
+        problems
+            .push(problem.with_fix("ALTER SYSTEM SET fsync = on; SELECT pg_reload_conf()").with_setting("fsync", "on"));
     }
     for name in cell::<Vec<&str>>(row, 5)?.into_iter().map(quote) {
-        let flaw = Flaw::new(format!("it replicates from another server (subscription {name})"));
-        flaws.push(flaw.run(format!("ALTER SUBSCRIPTION {name} DISABLE")));
+        let problem = UnmetRequirement::new(format!("it replicates from another server (subscription {name})"));
+        problems.push(problem.with_fix(format!("ALTER SUBSCRIPTION {name} DISABLE")));
     }
-    member::judge_server(&site.name, &flaws)
+    member::check_server_requirements(&site.name, &problems)
 }
 
 /// Checks that a table has no triggers, rules or foreign keys, and is not unlogged.
-pub(super) async fn check_table(site: &Shared, layout: &Layout) -> Result<()> {
-    let rows = Link::free(&site.control).await?.query(TABLE, &[(&layout.relation, Type::TEXT)]).await?;
-    let flaw = |row| Ok(Flaw::new(cell::<&str>(row, 0)?).run(cell::<&str>(row, 1)?));
-    member::judge_table(&site.name, &layout.relation, &rows.iter().map(flaw).collect::<Result<Vec<_>>>()?)
+pub(super) async fn check_table(site: &SharedSite, layout: &Layout) -> Result<()> {
+    let rows =
+        Link::autocommit(&site.control).await?.query(TABLE_PROBLEMS_SQL, &[(&layout.relation, Type::TEXT)]).await?;
+    let problem = |row| Ok(UnmetRequirement::new(cell::<&str>(row, 0)?).with_fix(cell::<&str>(row, 1)?));
+    member::check_table_requirements(
+        &site.name,
+        &layout.relation,
+        &rows.iter().map(problem).collect::<Result<Vec<_>>>()?,
+    )
 }
 
 fn cell<'a, T: FromSql<'a>>(row: &'a Row, at: usize) -> Result<T> {

@@ -9,7 +9,7 @@ use bytes::{BufMut, BytesMut};
 const NEGATIVE: u16 = 0x4000;
 const POSITIVE: u16 = 0;
 /// The number of decimal digits in a group.
-const GROUP: i32 = 4;
+const DIGITS_PER_GROUP: i32 = 4;
 const BASE: i128 = 10_000;
 
 /// Writes `unscaled / 10^scale`.
@@ -21,10 +21,10 @@ pub(super) fn encode(unscaled: i128, scale: i8, out: &mut BytesMut) {
         magnitude /= 10;
         scale -= 1;
     }
-    let digits_behind = scale;
+    let display_scale = scale;
     // Groups are aligned at the decimal point. The last group is padded with zeros separately, to avoid overflow.
-    let padding = (GROUP - scale.rem_euclid(GROUP)) % GROUP;
-    let lowest = 10u128.pow((GROUP - padding) as u32);
+    let padding = (DIGITS_PER_GROUP - scale.rem_euclid(DIGITS_PER_GROUP)) % DIGITS_PER_GROUP;
+    let lowest = 10u128.pow((DIGITS_PER_GROUP - padding) as u32);
     let mut groups = vec![];
     if padding > 0 {
         groups.push((magnitude % lowest) as u16 * 10u16.pow(padding as u32));
@@ -34,13 +34,13 @@ pub(super) fn encode(unscaled: i128, scale: i8, out: &mut BytesMut) {
         groups.push((magnitude % BASE as u128) as u16);
         magnitude /= BASE as u128;
     }
-    let groups_behind = (scale + padding) / GROUP;
-    let weight = if groups.is_empty() { 0 } else { groups.len() as i32 - groups_behind - 1 };
+    let fraction_groups = (scale + padding) / DIGITS_PER_GROUP;
+    let weight = if groups.is_empty() { 0 } else { groups.len() as i32 - fraction_groups - 1 };
     // An `i128` has at most 39 digits, so the group count and the weight fit in 16 bits.
     out.put_u16(groups.len() as u16);
     out.put_i16(weight as i16);
     out.put_u16(if unscaled < 0 { NEGATIVE } else { POSITIVE });
-    out.put_u16(digits_behind.max(0) as u16);
+    out.put_u16(display_scale.max(0) as u16);
     for group in groups.iter().rev() {
         out.put_u16(*group);
     }
@@ -64,7 +64,7 @@ pub(super) fn decode(bytes: &[u8], scale: i8) -> Result<i128> {
         let group = i128::from(word(4 + at)?);
         // The group counts multiples of 10000^(weight - at). `shift` is its distance in digits from the last digit of
         // the result.
-        let shift = (weight - at as i32) * GROUP + i32::from(scale);
+        let shift = (weight - at as i32) * DIGITS_PER_GROUP + i32::from(scale);
         let scaled = if shift >= 0 {
             10i128.checked_pow(shift as u32).and_then(|p| group.checked_mul(p))
         } else {
@@ -83,33 +83,33 @@ fn malformed() -> Error {
     Error::new(ErrorKind::InvalidBinary, "malformed numeric value from site")
 }
 
-fn out_of_range(why: &str) -> Error {
-    Error::new(ErrorKind::NumericOutOfRange, format!("numeric value from site is out of range: {why}"))
+fn out_of_range(reason: &str) -> Error {
+    Error::new(ErrorKind::NumericOutOfRange, format!("numeric value from site is out of range: {reason}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn through(unscaled: i128, scale: i8) -> Result<i128> {
+    fn round_trip(unscaled: i128, scale: i8) -> Result<i128> {
         let mut out = BytesMut::new();
         encode(unscaled, scale, &mut out);
         decode(&out, scale)
     }
 
     #[test]
-    fn numbers_come_back() {
+    fn numbers_round_trip() {
         let largest = 10i128.pow(38) - 1;
         for scale in [0, 1, 2, 3, 4, 5, 7, 8, 10, 37, 38] {
             for n in [0, 1, 9, 10, 99, 100, 1234, 10_000, 10_001, 99_999_999, 123_456_789_012_345, largest] {
-                assert_eq!(through(n, scale).ok(), Some(n), "{n} at {scale}");
-                assert_eq!(through(-n, scale).ok(), Some(-n), "-{n} at {scale}");
+                assert_eq!(round_trip(n, scale).ok(), Some(n), "{n} at {scale}");
+                assert_eq!(round_trip(-n, scale).ok(), Some(-n), "-{n} at {scale}");
             }
         }
     }
 
     #[test]
-    fn the_form_is_the_servers() {
+    fn encoding_matches_postgres() {
         // The output of `numeric_send` for 1234.5 and 0.0001.
         let mut out = BytesMut::new();
         encode(12345, 1, &mut out);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_held_is_refused() {
+    fn rejects_unrepresentable_numbers() {
         let mut out = BytesMut::new();
         encode(12345, 3, &mut out);
         assert!(decode(&out, 2).is_err(), "12.345 with two digits");

@@ -18,7 +18,7 @@ fn names() -> Vec<&'static str> {
 }
 
 /// The maximum length of a PostgreSQL identifier in bytes.
-const NAME_LENGTH: usize = 63;
+const MAX_IDENTIFIER_BYTES: usize = 63;
 
 /// The connection options of a PostgreSQL site.
 #[derive(Clone)]
@@ -51,9 +51,10 @@ impl PostgresOptions {
             invalid("site option \"url\" is required for engine postgres".into())
                 .hint("OPTIONS (url 'postgres://user:password@host/database')")
         })?;
-        let (tls, rest) = tls::Options::take(url).map_err(|why| invalid(format!("site option \"url\": {why}")))?;
+        let (tls, rest) =
+            tls::Options::take(url).map_err(|reason| invalid(format!("site option \"url\": {reason}")))?;
         let config = config(&rest)?;
-        let limits = Limits::of(options, config.get_connect_timeout().copied())?;
+        let limits = Limits::from_options(options, config.get_connect_timeout().copied())?;
         Ok(PostgresOptions {
             tls,
             schema: schema(options.get("schema"))?,
@@ -63,11 +64,11 @@ impl PostgresOptions {
     }
 
     /// Appends an ownership marker to the connections' `application_name`.
-    pub(super) fn mark(&mut self, owner: &str) {
+    pub(super) fn set_owner_marker(&mut self, owner: &str) {
         // PostgreSQL 16 escapes each non-ASCII byte as four characters and truncates long names, which could cut off
         // the marker.
         let given = self.config.get_application_name().unwrap_or_default().chars();
-        let room = NAME_LENGTH.saturating_sub(owner.len() + 3);
+        let room = MAX_IDENTIFIER_BYTES.saturating_sub(owner.len() + 3);
         let rest: String = given.map(|c| if matches!(c, ' '..='~') { c } else { '?' }).take(room).collect();
         let name = format!("{rest} [{owner}]");
         self.config.application_name(name);
@@ -100,9 +101,10 @@ impl fmt::Debug for PostgresOptions {
 fn config(url: &str) -> Result<Config> {
     let config: Config = url.parse().map_err(|e: tokio_postgres::Error| {
         // The driver's errors name an unknown option, but include nothing else from the URL except malformed numbers.
-        let why = std::error::Error::source(&e).map(ToString::to_string).unwrap_or_default();
-        let why = if why.contains('`') || why.starts_with("unknown") { why } else { "malformed URL".to_owned() };
-        invalid(format!("site option \"url\": {why}"))
+        let reason = std::error::Error::source(&e).map(ToString::to_string).unwrap_or_default();
+        let reason =
+            if reason.contains('`') || reason.starts_with("unknown") { reason } else { "malformed URL".to_owned() };
+        invalid(format!("site option \"url\": {reason}"))
             .hint("postgres://user:password@host:port/database?sslmode=require")
     })?;
     if config.get_hosts().is_empty() && config.get_hostaddrs().is_empty() {
@@ -137,7 +139,7 @@ fn defaults(mut config: Config, connect_timeout: Duration) -> Config {
 
 fn schema(text: Option<&String>) -> Result<String> {
     let name = text.map_or("atoll", String::as_str);
-    if name.is_empty() || name.len() > NAME_LENGTH || name.contains('\0') || name.starts_with("pg_") {
+    if name.is_empty() || name.len() > MAX_IDENTIFIER_BYTES || name.contains('\0') || name.starts_with("pg_") {
         return Err(invalid(format!("site option \"schema\": {name:?} is not a valid schema name")));
     }
     Ok(name.to_owned())
@@ -148,16 +150,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_say_whose_they_are() -> Result<()> {
+    fn application_name_includes_owner() -> Result<()> {
         for (name, marked) in [("", "atoll [atoll 1/2]"), ("?application_name=shop", "shop [atoll 1/2]")] {
             let mut options = parse(&[("url", &format!("postgres://u@h/d{name}"))])?;
-            options.mark("atoll 1/2");
+            options.set_owner_marker("atoll 1/2");
             assert_eq!(options.config.get_application_name(), Some(marked));
         }
         let mut long = parse(&[("url", &format!("postgres://u@h/d?application_name={}", "ü".repeat(50)))])?;
-        long.mark("atoll 1/2");
+        long.set_owner_marker("atoll 1/2");
         let name = long.config.get_application_name().unwrap_or_default();
-        assert!(name.len() <= NAME_LENGTH && name.ends_with("? [atoll 1/2]"), "{name}");
+        assert!(name.len() <= MAX_IDENTIFIER_BYTES && name.ends_with("? [atoll 1/2]"), "{name}");
         Ok(())
     }
     use atoll_model::ErrorKind;
@@ -167,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_and_values() -> Result<()> {
+    fn parses_defaults_and_explicit_values() -> Result<()> {
         let options = parse(&[("url", "postgres://app:s3cret@10.0.0.7/ddbs2")])?;
         assert_eq!((options.limits.pool_size, options.schema.as_str()), (10, "atoll"));
         assert_eq!(options.address(), "10.0.0.7:5432/ddbs2");
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_invalid_option() {
         let url = ("url", "postgres://app:s3cret@h/d");
         for (options, named) in [
             (&[][..], "\"url\""),

@@ -31,7 +31,7 @@ pub(super) struct Connector {
 impl Connector {
     /// Applies the session settings that correctness depends on, overriding the server's and the URL's, and returns the
     /// backend's process id. They are not sent as startup options, because connection poolers drop or reject those.
-    async fn settle(&self, client: &Client) -> Result<u64> {
+    async fn configure_session(&self, client: &Client) -> Result<u64> {
         // Cursors are read to their end, so plan for all rows. Every `synchronous_commit` value but `off` waits for the
         // local flush. It is set even if unchanged, so that a configuration reload cannot turn it off.
         let sql = format!(
@@ -41,8 +41,8 @@ impl Connector {
              set_config('synchronous_commit', COALESCE(NULLIF(current_setting('synchronous_commit'), 'off'), 'local'), false)",
             BranchOptions::LOCK_TIMEOUT.as_millis()
         );
-        let answer = client.simple_query(&sql).await.map_err(|e| self.site.error(&e))?;
-        let row = answer.iter().find_map(|message| match message {
+        let response = client.simple_query(&sql).await.map_err(|e| self.site.error(&e))?;
+        let row = response.iter().find_map(|message| match message {
             SimpleQueryMessage::Row(row) => Some(row),
             _ => None,
         });
@@ -55,8 +55,9 @@ impl pool::Connector for Connector {
     type Connection = Connection;
 
     async fn connect(&self) -> Result<Connection> {
-        let tls = Tls::new(&self.options.tls).map_err(|why| self.site.unavailable(why))?;
-        let (client, connection) = self.options.config.connect(tls.clone()).await.map_err(|e| self.site.refused(&e))?;
+        let tls = Tls::new(&self.options.tls).map_err(|reason| self.site.unavailable(reason))?;
+        let (client, connection) =
+            self.options.config.connect(tls.clone()).await.map_err(|e| self.site.connect_error(&e))?;
         if connection.parameter("server_encoding") != Some("UTF8") {
             return Err(self
                 .site
@@ -69,7 +70,7 @@ impl pool::Connector for Connector {
                 tracing::debug!(site = site.0, %error, "connection to site was closed");
             }
         });
-        let process = self.settle(&client).await?;
+        let process = self.configure_session(&client).await?;
         Ok(Connection::new(client, process, tls))
     }
 
@@ -77,7 +78,7 @@ impl pool::Connector for Connector {
         connection.client.is_closed()
     }
 
-    async fn try_out(&self, connection: &mut Connection) -> bool {
+    async fn check_health(&self, connection: &mut Connection) -> bool {
         connection.client.check_connection().await.is_ok()
     }
 }

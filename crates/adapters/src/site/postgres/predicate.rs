@@ -10,7 +10,7 @@ impl Dialect for Layout {
         &self.table
     }
 
-    fn equated(&self, at: usize) -> String {
+    fn equality_operand(&self, at: usize) -> String {
         self.column(at).to_owned()
     }
 

@@ -6,7 +6,7 @@
 
 use super::layout::{Layout, literal, quote};
 use super::types::is_text;
-use crate::site::select::{Spelling, comparison, one_copy_each, operation};
+use crate::site::select::{SqlWriter, check_single_replica_sources, comparison, operation};
 use atoll_model::{Error, Result, SqlType, Table, Value, text};
 use atoll_ports::query::{Aggregate, Arithmetic, Comparison, Output, SiteExpr, SiteQuery, SortKey};
 use atoll_ports::site::Replica;
@@ -19,12 +19,12 @@ pub(super) struct Statement {
     /// The SQL text, which has no parameters.
     pub(super) sql: String,
     /// The variant to use if adopted columns have different collations, which PostgreSQL cannot resolve.
-    pub(super) mixed: Option<Mixed>,
+    pub(super) collated: Option<CollatedStatement>,
 }
 
 /// A statement with an explicit collation on each adopted text column. This prevents the use of their indexes, so it is
 /// used only when necessary.
-pub(super) struct Mixed {
+pub(super) struct CollatedStatement {
     pub(super) sources: Vec<Arc<Layout>>,
     pub(super) sql: String,
 }
@@ -33,13 +33,13 @@ impl Statement {
     /// Translates a query. `layout` returns the layout of each replica.
     pub(super) fn new(query: &SiteQuery, layout: impl Fn(&Replica) -> Result<Arc<Layout>>) -> Result<Self> {
         let layouts = query.sources.iter().map(|source| layout(&source.replica)).collect::<Result<Vec<_>>>()?;
-        one_copy_each(query)?;
+        check_single_replica_sources(query)?;
         let first = layouts.first().cloned().ok_or_else(|| Error::internal("query has no source table"))?;
-        let select = |names_collations: bool| {
+        let select = |explicit_collations: bool| {
             let source = |layout: &Arc<Layout>| Source {
                 relation: layout.relation.clone(),
                 table: layout.table.clone(),
-                names_collations: names_collations && layout.adopted,
+                explicit_collations: explicit_collations && layout.adopted,
             };
             Writer(layouts.iter().map(source).collect()).select(query, &[], "")
         };
@@ -47,7 +47,7 @@ impl Statement {
         let may_mix = texts.count() > 1 && layouts.iter().any(|layout| layout.adopted);
         let sql = select(false)?;
         let mixed = if may_mix { Some(select(true)?).filter(|other| *other != sql) } else { None };
-        Ok(Statement { first, sql, mixed: mixed.map(|sql| Mixed { sources: layouts, sql }) })
+        Ok(Statement { first, sql, collated: mixed.map(|sql| CollatedStatement { sources: layouts, sql }) })
     }
 }
 
@@ -55,9 +55,9 @@ impl Statement {
 ///
 /// # Errors
 /// `Internal` if the query is malformed.
-pub(in crate::site) fn in_words(query: &SiteQuery) -> Result<String> {
+pub(in crate::site) fn display_query(query: &SiteQuery) -> Result<String> {
     let source =
-        |table: &Arc<Table>| Source { relation: quote(&table.name), table: table.clone(), names_collations: false };
+        |table: &Arc<Table>| Source { relation: quote(&table.name), table: table.clone(), explicit_collations: false };
     Writer(query.sources.iter().map(|s| source(&s.replica.table)).collect()).select(query, &[], "")
 }
 
@@ -65,7 +65,7 @@ struct Source {
     relation: String,
     table: Arc<Table>,
     /// True if each text column is written with an explicit collation.
-    names_collations: bool,
+    explicit_collations: bool,
 }
 
 /// Writes the SQL for a query over these sources.
@@ -77,13 +77,13 @@ impl Writer {
     }
 
     /// Writes an expression for use in an ordering comparison. Text gets the `C` collation.
-    fn by_bytes(&self, expr: &SiteExpr) -> Result<String> {
-        let written = self.expr(expr)?;
-        Ok(if is_text(&expr.ty()) { format!("{written} COLLATE \"C\"") } else { written })
+    fn bytewise(&self, expr: &SiteExpr) -> Result<String> {
+        let sql = self.expr(expr)?;
+        Ok(if is_text(&expr.ty()) { format!("{sql} COLLATE \"C\"") } else { sql })
     }
 }
 
-impl Spelling for Writer {
+impl SqlWriter for Writer {
     const UNLIMITED: &'static str = "";
 
     fn relation(&self, source: usize) -> Result<&str> {
@@ -91,10 +91,10 @@ impl Spelling for Writer {
     }
 
     fn column(&self, source: usize, position: usize) -> Result<String> {
-        let Source { table, names_collations, .. } = self.source(source)?;
+        let Source { table, explicit_collations, .. } = self.source(source)?;
         let column = &table.columns[position];
-        let written = format!("s{source}.{}", quote(&column.name));
-        Ok(if *names_collations && is_text(&column.ty) { format!("({written} COLLATE \"C\")") } else { written })
+        let sql = format!("s{source}.{}", quote(&column.name));
+        Ok(if *explicit_collations && is_text(&column.ty) { format!("({sql} COLLATE \"C\")") } else { sql })
     }
 
     fn constant(&self, ty: &SqlType, value: &Value) -> Result<String> {
@@ -108,20 +108,20 @@ impl Spelling for Writer {
         })
     }
 
-    fn compare(&self, how: Comparison, left: &SiteExpr, right: &SiteExpr) -> Result<String> {
-        let (left, right) = match how {
+    fn compare(&self, operator: Comparison, left: &SiteExpr, right: &SiteExpr) -> Result<String> {
+        let (left, right) = match operator {
             Comparison::Equal | Comparison::NotEqual => (self.expr(left)?, self.expr(right)?),
-            _ => (self.by_bytes(left)?, self.by_bytes(right)?),
+            _ => (self.bytewise(left)?, self.bytewise(right)?),
         };
-        Ok(format!("({left} {} {right})", comparison(how)))
+        Ok(format!("({left} {} {right})", comparison(operator)))
     }
 
     fn like(&self, value: &SiteExpr, pattern: &SiteExpr) -> Result<String> {
         Ok(format!("({} LIKE {})", self.expr(value)?, self.expr(pattern)?))
     }
 
-    fn arithmetic(&self, how: Arithmetic, left: &SiteExpr, right: &SiteExpr, _: &SqlType) -> Result<String> {
-        Ok(format!("({} {} {})", self.expr(left)?, operation(how), self.expr(right)?))
+    fn arithmetic(&self, operator: Arithmetic, left: &SiteExpr, right: &SiteExpr, _: &SqlType) -> Result<String> {
+        Ok(format!("({} {} {})", self.expr(left)?, operation(operator), self.expr(right)?))
     }
 
     fn widen(&self, value: &SiteExpr, ty: &SqlType) -> Result<String> {
@@ -134,7 +134,7 @@ impl Spelling for Writer {
     fn aggregate(&self, function: Aggregate, argument: Option<&SiteExpr>, distinct: bool) -> Result<String> {
         let argument = match argument {
             None => "*".to_owned(),
-            Some(argument) if matches!(function, Aggregate::Min | Aggregate::Max) => self.by_bytes(argument)?,
+            Some(argument) if matches!(function, Aggregate::Min | Aggregate::Max) => self.bytewise(argument)?,
             Some(argument) => self.expr(argument)?,
         };
         let name = match function {
@@ -151,19 +151,19 @@ impl Spelling for Writer {
 
     /// Writes a column unchanged, and casts any other expression, for which PostgreSQL may infer a different type.
     fn output(&self, output: &Output) -> Result<String> {
-        let written = self.expr(&output.expr)?;
+        let sql = self.expr(&output.expr)?;
         Ok(match &output.expr {
-            SiteExpr::Column { .. } => written,
+            SiteExpr::Column { .. } => sql,
             // The required scale is applied when the value is decoded.
-            _ if matches!(output.ty, SqlType::Numeric(_)) => format!("({written})::numeric"),
-            _ => format!("({written})::{}", output.ty.without_second_digits()),
+            _ if matches!(output.ty, SqlType::Numeric(_)) => format!("({sql})::numeric"),
+            _ => format!("({sql})::{}", output.ty.without_second_digits()),
         })
     }
 
     fn sort_key(&self, key: &SortKey) -> Result<String> {
         let direction = if key.descending { " DESC" } else { "" };
         let nulls = if key.nulls_first { "FIRST" } else { "LAST" };
-        Ok(format!("{}{direction} NULLS {nulls}", self.by_bytes(&key.expr)?))
+        Ok(format!("{}{direction} NULLS {nulls}", self.bytewise(&key.expr)?))
     }
 
     fn one_group(&self, query: &SiteQuery) -> &'static str {

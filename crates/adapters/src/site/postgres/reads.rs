@@ -8,10 +8,10 @@ use super::branch::decode_columns;
 use super::connection::Link;
 use super::layout::Layout;
 use super::predicate::typed;
-use super::site::Shared;
+use super::site::SharedSite;
 use super::values::Param;
-use crate::nearby::Nearby;
-use crate::site::batcher::{Batcher, Regulars};
+use crate::per_event_loop::PerEventLoop;
+use crate::site::batcher::{Batcher, ExpectedCallers};
 use atoll_model::{Result, Row, SqlType, Value};
 use parking_lot::RwLock;
 use std::collections::HashMap;
@@ -20,31 +20,31 @@ use std::sync::{Arc, LazyLock, OnceLock};
 /// The number of statement sizes for batches: 2, 4, 8, ... 64 keys. With a fixed number of parameters, a generic plan
 /// costs the same as a custom plan, so the server caches it. For an array parameter it assumes ten elements and replans
 /// every shorter one, which costs as much as running it.
-const SIZES: usize = 6;
+const BATCH_SIZE_CLASSES: usize = 6;
 
 /// The maximum number of column sets with their own reader. Requests for other sets fetch all columns.
 const MAX_READERS: usize = 16;
 
 /// The expected callers of all PostgreSQL sites, for each event loop.
-static REGULARS: LazyLock<Nearby<Regulars>> = LazyLock::new(Nearby::default);
+static EXPECTED_CALLERS: LazyLock<PerEventLoop<ExpectedCallers>> = LazyLock::new(PerEventLoop::default);
 
 /// The point readers of a replica, by set of columns.
 #[derive(Default)]
-pub(super) struct Reads {
+pub(super) struct PointReaders {
     by_columns: RwLock<HashMap<Box<[usize]>, Arc<Reader>>>,
-    whole: OnceLock<Arc<Reader>>,
+    all_columns: OnceLock<Arc<Reader>>,
 }
 
 /// The batchers and statements for reading one set of columns.
 struct Reader {
-    batcher: Nearby<Batcher<Value, Result<Option<Row>>>>,
+    batcher: PerEventLoop<Batcher<Value, Result<Option<Row>>>>,
     /// The requested columns and the key columns, in select-list order.
     columns: Vec<usize>,
-    one: OnceLock<String>,
-    several: [OnceLock<String>; SIZES],
+    single_key_sql: OnceLock<String>,
+    batch_sql: [OnceLock<String>; BATCH_SIZE_CLASSES],
 }
 
-impl Reads {
+impl PointReaders {
     /// Returns the reader for the requested columns, or the one for all columns if there are too many readers.
     fn reader(&self, layout: &Layout, wanted: &[usize]) -> Arc<Reader> {
         let is_full = {
@@ -56,7 +56,7 @@ impl Reads {
         };
         if is_full {
             let all = || Arc::new(Reader::new(layout, &(0..layout.table.columns.len()).collect::<Vec<_>>()));
-            return self.whole.get_or_init(all).clone();
+            return self.all_columns.get_or_init(all).clone();
         }
         let new = || Arc::new(Reader::new(layout, wanted));
         self.by_columns.write().entry(wanted.into()).or_insert_with(new).clone()
@@ -68,7 +68,12 @@ impl Reader {
         let mut columns = [wanted, &layout.key].concat();
         columns.sort_unstable();
         columns.dedup();
-        Reader { batcher: Nearby::default(), columns, one: OnceLock::new(), several: Default::default() }
+        Reader {
+            batcher: PerEventLoop::default(),
+            columns,
+            single_key_sql: OnceLock::new(),
+            batch_sql: Default::default(),
+        }
     }
 
     /// Returns the SELECT statement for a condition.
@@ -78,21 +83,21 @@ impl Reader {
 }
 
 /// Returns the row with the given key. Columns that are neither requested nor part of the key are NULL.
-pub(super) async fn read(site: &Shared, layout: &Layout, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
+pub(super) async fn read(site: &SharedSite, layout: &Layout, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
     if key.len() != layout.key.len() || key.iter().any(Value::is_null) {
         return Ok(None);
     }
     let reader = &*layout.reads.reader(layout, wanted);
     match key {
-        [only] if goes_together(layout) => {
-            let batcher = reader.batcher.get_or(|| Batcher::among(REGULARS.get()));
-            batcher.ask(only.clone(), |keys| several(site, layout, reader, keys)).await
+        [only] if is_batchable(layout) => {
+            let batcher = reader.batcher.get_or(|| Batcher::with_expected_callers(EXPECTED_CALLERS.get()));
+            batcher.submit(only.clone(), |keys| several(site, layout, reader, keys)).await
         }
         _ => one(site, layout, reader, key).await,
     }
 }
 
-fn goes_together(layout: &Layout) -> bool {
+fn is_batchable(layout: &Layout) -> bool {
     layout.key.iter().all(|at| match layout.ty(*at) {
         SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Uuid => true,
         // An adopted table's collation may treat different strings as equal.
@@ -101,38 +106,44 @@ fn goes_together(layout: &Layout) -> bool {
     })
 }
 
-async fn one(site: &Shared, layout: &Layout, reader: &Reader, key: &[Value]) -> Result<Option<Row>> {
-    let sql = reader.one.get_or_init(|| reader.statement(layout, &layout.by_key));
+async fn one(site: &SharedSite, layout: &Layout, reader: &Reader, key: &[Value]) -> Result<Option<Row>> {
+    let sql = reader.single_key_sql.get_or_init(|| reader.statement(layout, &layout.key_condition));
     let parameters: Vec<Param<'_>> = layout.key.iter().zip(key).map(|(at, v)| Param(layout.ty(*at), v)).collect();
-    Ok(ask(site, layout, reader, sql, &parameters).await?.pop())
+    Ok(run_select(site, layout, reader, sql, &parameters).await?.pop())
 }
 
-async fn several(site: &Shared, layout: &Layout, reader: &Reader, keys: Vec<Value>) -> Vec<Result<Option<Row>>> {
+async fn several(site: &SharedSite, layout: &Layout, reader: &Reader, keys: Vec<Value>) -> Vec<Result<Option<Row>>> {
     if let [only] = keys.as_slice() {
         return vec![one(site, layout, reader, std::slice::from_ref(only)).await];
     }
-    match found(site, layout, reader, &keys).await {
+    match fetch_by_keys(site, layout, reader, &keys).await {
         Ok(rows) => keys.iter().map(|key| Ok(row_of(&rows, layout.key[0], key))).collect(),
         Err(error) => keys.iter().map(|_| Err(error.clone())).collect(),
     }
 }
 
 /// Fetches the existing rows for two or more keys, in any order.
-async fn found(site: &Shared, layout: &Layout, reader: &Reader, keys: &[Value]) -> Result<Vec<Row>> {
+async fn fetch_by_keys(site: &SharedSite, layout: &Layout, reader: &Reader, keys: &[Value]) -> Result<Vec<Row>> {
     let at = layout.key[0];
     let size = keys.len().next_power_of_two();
-    let sql = reader.several[size.trailing_zeros() as usize - 1].get_or_init(|| {
+    let sql = reader.batch_sql[size.trailing_zeros() as usize - 1].get_or_init(|| {
         let list = (1..=size).map(|n| format!("${n}")).collect::<Vec<_>>().join(", ");
         reader.statement(layout, &format!("{} IN ({list})", layout.column(at)))
     });
     // Pad the list by repeating the last key.
-    let filled = keys.iter().chain(std::iter::repeat(&keys[keys.len() - 1])).take(size);
-    let parameters: Vec<Param<'_>> = filled.map(|key| Param(layout.ty(at), key)).collect();
-    ask(site, layout, reader, sql, &parameters).await
+    let padded = keys.iter().chain(std::iter::repeat(&keys[keys.len() - 1])).take(size);
+    let parameters: Vec<Param<'_>> = padded.map(|key| Param(layout.ty(at), key)).collect();
+    run_select(site, layout, reader, sql, &parameters).await
 }
 
-async fn ask(site: &Shared, layout: &Layout, reader: &Reader, sql: &str, parameters: &[Param<'_>]) -> Result<Vec<Row>> {
-    let link = Link::free(&site.pool).await?;
+async fn run_select(
+    site: &SharedSite,
+    layout: &Layout,
+    reader: &Reader,
+    sql: &str,
+    parameters: &[Param<'_>],
+) -> Result<Vec<Row>> {
+    let link = Link::autocommit(&site.pool).await?;
     let rows = link.query(sql, &typed(parameters)).await?;
     rows.iter().map(|row| decode_columns(layout, row, 0, reader.columns.iter().copied())).collect()
 }

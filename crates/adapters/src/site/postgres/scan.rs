@@ -2,15 +2,15 @@
 //!
 //! Invariant: a result never stays partially read on the connection, where one slow consumer would block every other
 //! statement of the transaction. Large scans therefore use a cursor. A separate task reads each page completely and
-//! prefetches the next one while the current one is consumed. A scan holds at most two pages of about [`PORTION`] bytes
+//! prefetches the next one while the current one is consumed. A scan holds at most two pages of about [`PAGE_BYTES`] bytes
 //! in memory.
 
 use super::adopt;
-use super::branch::{Inner, decode_row};
+use super::branch::{BranchInner, decode_row};
 use super::connection::Link;
 use super::layout::Layout;
 use super::predicate::{parameters, typed};
-use super::query::{Mixed, Statement};
+use super::query::{CollatedStatement, Statement};
 use super::types;
 use super::values::{Param, Raw};
 use crate::site::columns::{self, Batch};
@@ -30,38 +30,38 @@ use tokio::task::JoinHandle;
 use tokio_postgres::{Column, RowStream};
 
 /// The largest LIMIT for which a scan runs without a cursor.
-const SMALL: usize = 1000;
+const MAX_ROWS_WITHOUT_CURSOR: usize = 1000;
 
 /// The number of rows in the first page. Later pages are sized from the average row size.
-const FIRST_PORTION: usize = 1000;
-const LAST_PORTION: usize = 65_536;
+const FIRST_PAGE_ROWS: usize = 1000;
+const MAX_PAGE_ROWS: usize = 65_536;
 
 /// The target size of a page in bytes.
-const PORTION: usize = 4 << 20;
+const PAGE_BYTES: usize = 4 << 20;
 
 /// Returns the row with the given key.
-pub(super) async fn get(inner: &Arc<Inner>, layout: &Layout, key: &[Value]) -> Result<Option<Row>> {
+pub(super) async fn get(inner: &Arc<BranchInner>, layout: &Layout, key: &[Value]) -> Result<Option<Row>> {
     if key.len() != layout.key.len() || key.iter().any(Value::is_null) {
         return Ok(None);
     }
     if let Some(row) = inner.own.read(layout, key) {
         return Ok(Some(row));
     }
-    let link = inner.reader_of_rows().await?;
-    let sql = format!("SELECT {} FROM {} WHERE {}", layout.columns, layout.relation, layout.by_key);
+    let link = inner.untracked_reader().await?;
+    let sql = format!("SELECT {} FROM {} WHERE {}", layout.columns, layout.relation, layout.key_condition);
     let parameters: Vec<Param<'_>> = layout.key.iter().zip(key).map(|(at, v)| Param(layout.ty(*at), v)).collect();
-    let rows = inner.noting_failure_of(layout, link.query(&sql, &typed(&parameters)).await)?;
+    let rows = inner.record_table_failure(layout, link.query(&sql, &typed(&parameters)).await)?;
     rows.first().map(|row| decode_row(layout, row, 0)).transpose()
 }
 
 /// Streams the rows of a range.
-pub(super) fn scan(inner: Arc<Inner>, layout: Arc<Layout>, request: ScanRequest) -> Result<BatchStream> {
+pub(super) fn scan(inner: Arc<BranchInner>, layout: Arc<Layout>, request: ScanRequest) -> Result<BatchStream> {
     let plan = Plan::new(layout, &request)?;
     Ok(stream::once(async move { open(inner, plan).await }).try_flatten().boxed())
 }
 
 /// Streams the result of a pushed-down query.
-pub(super) fn query(inner: Arc<Inner>, query: &SiteQuery, asked: Statement) -> BatchStream {
+pub(super) fn query(inner: Arc<BranchInner>, query: &SiteQuery, statement: Statement) -> BatchStream {
     let outputs = query.outputs.iter();
     let mut plan = Plan {
         names: outputs.clone().map(|output| output.name.clone()).collect(),
@@ -70,11 +70,11 @@ pub(super) fn query(inner: Arc<Inner>, query: &SiteQuery, asked: Statement) -> B
         values: vec![],
         batch_size: query.batch_size.max(1),
         limit: query.limit.and_then(|n| usize::try_from(n).ok()),
-        layout: asked.first,
-        sql: asked.sql,
+        layout: statement.first,
+        sql: statement.sql,
     };
     let opened = async move {
-        if let Some(Mixed { sources, sql }) = asked.mixed
+        if let Some(CollatedStatement { sources, sql }) = statement.collated
             && adopt::have_different_collations(&inner, &sources).await?
         {
             plan.sql = sql;
@@ -99,8 +99,8 @@ struct Plan {
 
 impl Plan {
     fn new(layout: Arc<Layout>, request: &ScanRequest) -> Result<Self> {
-        let order = layout.order(request.index)?;
-        let (condition, values) = Condition::of_range(&*layout, &order, &request.range);
+        let order = layout.index_positions(request.index)?;
+        let (condition, values) = Condition::for_range(&*layout, &order, &request.range);
         let limit = request.limit.map(|n| format!(" LIMIT {n}")).unwrap_or_default();
         let sql = if request.columns.is_empty() {
             // Only the row count is needed.
@@ -138,17 +138,17 @@ impl Plan {
     }
 }
 
-async fn open(inner: Arc<Inner>, plan: Plan) -> Result<BatchStream> {
-    let (link, ask) = inner.reader().await?;
-    if ask {
-        inner.saw(&link).await?;
+async fn open(inner: Arc<BranchInner>, plan: Plan) -> Result<BatchStream> {
+    let (link, needs_snapshot) = inner.reader().await?;
+    if needs_snapshot {
+        inner.record_snapshot(&link).await?;
     }
     if plan.names.is_empty() {
         return count(&inner, &link, plan).await;
     }
-    if plan.limit.is_some_and(|n| n <= SMALL) {
+    if plan.limit.is_some_and(|n| n <= MAX_ROWS_WITHOUT_CURSOR) {
         let params = parameters(&plan.values);
-        let rows = inner.noting_failure_of(&plan.layout, link.query(&plan.sql, &typed(&params)).await)?;
+        let rows = inner.record_table_failure(&plan.layout, link.query(&plan.sql, &typed(&params)).await)?;
         let batches = rows.chunks(plan.batch_size).map(|rows| batch(&plan, rows)).collect::<Vec<_>>();
         return Ok(stream::iter(batches).boxed());
     }
@@ -166,42 +166,51 @@ fn batch(plan: &Plan, rows: &[tokio_postgres::Row]) -> Result<RecordBatch> {
     batch.finish()
 }
 
-async fn count(inner: &Inner, link: &Link, plan: Plan) -> Result<BatchStream> {
+async fn count(inner: &BranchInner, link: &Link, plan: Plan) -> Result<BatchStream> {
     let params = parameters(&plan.values);
-    let rows = inner.noting_failure_of(&plan.layout, link.query(&plan.sql, &typed(&params)).await)?;
+    let rows = inner.record_table_failure(&plan.layout, link.query(&plan.sql, &typed(&params)).await)?;
     let count: i64 = rows.first().and_then(|row| row.try_get(0).ok()).unwrap_or_default();
     let rows = usize::try_from(count).unwrap_or_default();
-    Ok(stream::iter(columns::of_no_columns(plan.schema, rows, plan.batch_size)).boxed())
+    Ok(stream::iter(columns::zero_column_batches(plan.schema, rows, plan.batch_size)).boxed())
 }
 
 /// A cursor at the site, and the page that is being fetched.
 struct Cursor {
-    inner: Arc<Inner>,
+    inner: Arc<BranchInner>,
     link: Arc<Link>,
     plan: Arc<Plan>,
     name: String,
-    /// The number of savepoint rollbacks when the cursor was opened, for [`Inner::close_cursor`].
-    returns: u64,
+    /// The number of savepoint rollbacks when the cursor was opened, for [`BranchInner::close_cursor`].
+    savepoint_rollbacks: u64,
     ready: VecDeque<RecordBatch>,
-    coming: Option<JoinHandle<Result<Portion>>>,
-    asked: usize,
+    prefetch: Option<JoinHandle<Result<Page>>>,
+    requested_rows: usize,
 }
 
 /// The rows that one FETCH returned.
-struct Portion {
+struct Page {
     batches: VecDeque<RecordBatch>,
     rows: usize,
     bytes: usize,
 }
 
 impl Cursor {
-    fn open(inner: Arc<Inner>, link: Arc<Link>, plan: Plan) -> Self {
+    fn open(inner: Arc<BranchInner>, link: Arc<Link>, plan: Plan) -> Self {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let name = format!("atoll_{}", NUMBER.fetch_add(1, Ordering::Relaxed));
         let plan = Arc::new(plan);
-        let coming = sent(first(link.clone(), plan.clone(), name.clone()));
-        let returns = inner.returns();
-        Cursor { inner, link, plan, name, returns, ready: VecDeque::new(), coming: Some(coming), asked: FIRST_PORTION }
+        let prefetch = send_and_spawn(declare_and_fetch(link.clone(), plan.clone(), name.clone()));
+        let savepoint_rollbacks = inner.savepoint_rollbacks();
+        Cursor {
+            inner,
+            link,
+            plan,
+            name,
+            savepoint_rollbacks,
+            ready: VecDeque::new(),
+            prefetch: Some(prefetch),
+            requested_rows: FIRST_PAGE_ROWS,
+        }
     }
 
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
@@ -209,35 +218,35 @@ impl Cursor {
             if let Some(batch) = self.ready.pop_front() {
                 return Ok(Some(batch));
             }
-            let Some(coming) = self.coming.take() else { return Ok(None) };
-            let fetched = coming.await.map_err(|e| Error::internal(format!("task for a site scan failed: {e}")))?;
-            let portion = self.inner.noting_failure_of(&self.plan.layout, fetched)?;
-            if portion.rows == self.asked {
-                let size = (portion.bytes / portion.rows).max(1);
-                self.asked = (PORTION / size).clamp(1, LAST_PORTION);
+            let Some(prefetch) = self.prefetch.take() else { return Ok(None) };
+            let fetched = prefetch.await.map_err(|e| Error::internal(format!("task for a site scan failed: {e}")))?;
+            let page = self.inner.record_table_failure(&self.plan.layout, fetched)?;
+            if page.rows == self.requested_rows {
+                let size = (page.bytes / page.rows).max(1);
+                self.requested_rows = (PAGE_BYTES / size).clamp(1, MAX_PAGE_ROWS);
                 let (link, plan, name) = (self.link.clone(), self.plan.clone(), self.name.clone());
-                let count = self.asked;
-                self.coming = Some(sent(async move { fetch(&link, &plan, &name, count).await }));
+                let count = self.requested_rows;
+                self.prefetch = Some(send_and_spawn(async move { fetch(&link, &plan, &name, count).await }));
             } else {
-                self.inner.close_cursor(&self.link, &self.name, self.returns);
+                self.inner.close_cursor(&self.link, &self.name, self.savepoint_rollbacks);
             }
-            self.ready = portion.batches;
+            self.ready = page.batches;
         }
     }
 }
 
 impl Drop for Cursor {
     fn drop(&mut self) {
-        if self.coming.is_some() {
+        if self.prefetch.is_some() {
             // The fetching task still reads its page to the end, which frees the connection.
-            self.inner.close_cursor(&self.link, &self.name, self.returns);
+            self.inner.close_cursor(&self.link, &self.name, self.savepoint_rollbacks);
         }
     }
 }
 
 /// Sends a request immediately, ahead of any later CLOSE or rollback to a savepoint, and spawns a task to read its
 /// response.
-fn sent(request: impl Future<Output = Result<Portion>> + Send + 'static) -> JoinHandle<Result<Portion>> {
+fn send_and_spawn(request: impl Future<Output = Result<Page>> + Send + 'static) -> JoinHandle<Result<Page>> {
     let mut request = request.boxed();
     match (&mut request).now_or_never() {
         Some(done) => tokio::spawn(future::ready(done)),
@@ -246,62 +255,62 @@ fn sent(request: impl Future<Output = Result<Portion>> + Send + 'static) -> Join
 }
 
 /// Declares the cursor and fetches the first page in one round trip.
-async fn first(link: Arc<Link>, plan: Arc<Plan>, name: String) -> Result<Portion> {
+async fn declare_and_fetch(link: Arc<Link>, plan: Arc<Plan>, name: String) -> Result<Page> {
     let params = parameters(&plan.values);
     let typed = typed(&params);
     let sql = format!("DECLARE {name} NO SCROLL CURSOR FOR {}", plan.sql);
-    let declaring = link.watched(link.client().execute_typed(&sql, &typed));
+    let declaring = link.await_response(link.client().execute_typed(&sql, &typed));
     // The order matters, because each request is sent when it is first polled.
-    let (declared, fetched) = future::join(declaring, fetch(&link, &plan, &name, FIRST_PORTION)).await;
-    declared?.map_err(|e| link.failed(&e))?;
+    let (declared, fetched) = future::join(declaring, fetch(&link, &plan, &name, FIRST_PAGE_ROWS)).await;
+    declared?.map_err(|e| link.handle_error(&e))?;
     fetched
 }
 
-async fn fetch(link: &Link, plan: &Plan, name: &str, count: usize) -> Result<Portion> {
+async fn fetch(link: &Link, plan: &Plan, name: &str, count: usize) -> Result<Page> {
     let sql = format!("FETCH FORWARD {count} FROM {name}");
     let none: [(&(dyn tokio_postgres::types::ToSql + Sync), tokio_postgres::types::Type); 0] = [];
-    link.watched(async {
-        let rows = link.client().query_typed_raw(&sql, none).await.map_err(|e| link.failed(&e))?;
+    link.await_response(async {
+        let rows = link.client().query_typed_raw(&sql, none).await.map_err(|e| link.handle_error(&e))?;
         read(link, plan, rows).await
     })
     .await?
 }
 
-async fn read(link: &Link, plan: &Plan, rows: RowStream) -> Result<Portion> {
+async fn read(link: &Link, plan: &Plan, rows: RowStream) -> Result<Page> {
     let mut rows = std::pin::pin!(rows);
-    let mut portion = Portion { batches: VecDeque::new(), rows: 0, bytes: 0 };
+    let mut page = Page { batches: VecDeque::new(), rows: 0, bytes: 0 };
     let mut batch = Batch::new(plan.schema.clone(), &plan.types);
     // Read the result to its end even if a value cannot be decoded.
-    let mut wrong = None;
+    let mut decode_error = None;
     while let Some(row) = rows.next().await {
-        let row = row.map_err(|e| link.failed(&e))?;
-        if wrong.is_some() {
+        let row = row.map_err(|e| link.handle_error(&e))?;
+        if decode_error.is_some() {
             continue;
         }
-        if portion.rows == 0
+        if page.rows == 0
             && let Err(error) = plan.check_types(row.columns())
         {
-            wrong = Some(error);
+            decode_error = Some(error);
             continue;
         }
         if let Err(error) = batch.push((0..plan.types.len()).map(|at| raw(&row, at))) {
-            wrong = Some(error);
+            decode_error = Some(error);
             continue;
         }
-        portion.rows += 1;
-        portion.bytes += row.raw_size_bytes();
+        page.rows += 1;
+        page.bytes += row.raw_size_bytes();
         if batch.rows() == plan.batch_size {
             let full = std::mem::replace(&mut batch, Batch::new(plan.schema.clone(), &plan.types));
-            portion.batches.push_back(full.finish()?);
+            page.batches.push_back(full.finish()?);
         }
     }
-    if let Some(error) = wrong {
+    if let Some(error) = decode_error {
         return Err(error.table(&plan.layout.table.name));
     }
     if batch.rows() > 0 {
-        portion.batches.push_back(batch.finish()?);
+        page.batches.push_back(batch.finish()?);
     }
-    Ok(portion)
+    Ok(page)
 }
 
 fn raw(row: &tokio_postgres::Row, at: usize) -> Result<Option<&[u8]>> {
@@ -318,8 +327,9 @@ pub(super) fn check_types<'a>(
 ) -> Result<()> {
     for ((name, ty), column) in expected.zip(columns) {
         let oid = column.type_().oid();
-        let known = oid == ty.pg_oid() || types::of_site(oid, -1).is_some_and(|site| types::carries(&site, ty));
-        if !known {
+        let is_compatible_type =
+            oid == ty.pg_oid() || types::from_site_type(oid, -1).is_some_and(|site| types::is_compatible(&site, ty));
+        if !is_compatible_type {
             return Err(Error::new(
                 ErrorKind::DatatypeMismatch,
                 format!(

@@ -8,20 +8,20 @@ use super::layout::{Layout, quote, table_name};
 use super::options::PostgresOptions;
 use super::pool::{self, Pool};
 use super::query::Statement;
-use super::{marks, member, reads, survey};
+use super::{introspect, marks, member, reads};
 use crate::site::clock::Clock;
 use crate::site::name::SiteName;
 use crate::site::owner::Owner;
-use crate::site::rollbacks::Rollbacks;
-use crate::site::statistics::Statistics;
+use crate::site::rollbacks::PendingRollbacks;
+use crate::site::statistics::StatisticsCache;
 use atoll_macros::dyn_async;
 use atoll_model::{
     Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Timestamp, Value,
 };
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
-    Branch, BranchOptions, Capacity, Finished, FragmentStatistics, Lost, ParticipantId, PreparedBranch, PreparedName,
-    Replica, Site, SiteTable, StoredMark,
+    Branch, BranchOptions, Capacity, FenceTarget, FinishOutcome, FragmentStatistics, ParticipantId, PreparedBranch,
+    PreparedName, Replica, Site, SiteTable, StoredMark,
 };
 use parking_lot::RwLock;
 use std::collections::HashMap;
@@ -31,7 +31,7 @@ use std::time::Duration;
 use tokio_postgres::types::Type;
 
 /// How long, in milliseconds, a purge waits for readers before it is postponed.
-const PURGE_PATIENCE: u32 = 500;
+const PURGE_LOCK_MS: u32 = 500;
 
 /// The size of the control pool. It serves operations that must not wait for transactions, and operations that
 /// transactions wait for.
@@ -41,30 +41,30 @@ const CONTROL_CONNECTIONS: usize = 2;
 const STATISTICS_LOCK_MS: u32 = 10;
 
 /// The lock timeout for listing a site's tables in milliseconds.
-const SURVEY_LOCK_MS: u32 = 2000;
+const INTROSPECT_LOCK_MS: u32 = 2000;
 
 /// The interval between checks that terminated connections have ended.
-const PAUSE: Duration = Duration::from_millis(5);
+const TERMINATE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A PostgreSQL database as a site.
 pub struct PostgresSite {
     id: SiteId,
     participant: ParticipantId,
-    shared: Arc<Shared>,
+    shared: Arc<SharedSite>,
 }
 
 /// The state that all branches of a site share.
-pub(super) struct Shared {
+pub(super) struct SharedSite {
     pub(super) name: SiteName,
     pub(super) pool: Arc<Pool>,
     pub(super) control: Arc<Pool>,
-    pub(super) rollbacks: Rollbacks,
+    pub(super) rollbacks: PendingRollbacks,
     options: PostgresOptions,
     owner: Option<Owner>,
     clock: Clock,
     /// The layout of each replica at the site, for the latest definition seen.
     layouts: RwLock<HashMap<FragmentId, Arc<Layout>>>,
-    statistics: Statistics,
+    statistics: StatisticsCache,
 }
 
 impl PostgresSite {
@@ -76,19 +76,19 @@ impl PostgresSite {
     pub fn open(site: &Definition, participant: ParticipantId, owner: Option<Owner>) -> Result<Arc<Self>> {
         let mut options = PostgresOptions::of(site)?;
         if let Some(owner) = &owner {
-            options.mark(&owner.own());
+            options.set_owner_marker(&owner.own_marker());
         }
         let name = SiteName(site.name.clone());
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedSite {
             pool: pool::new(&options, &name, options.limits.pool_size),
             control: pool::new(&options, &name, CONTROL_CONNECTIONS),
             name,
             options,
             owner,
-            rollbacks: Rollbacks::default(),
+            rollbacks: PendingRollbacks::default(),
             clock: Clock::default(),
             layouts: RwLock::default(),
-            statistics: Statistics::default(),
+            statistics: StatisticsCache::default(),
         });
         Ok(Arc::new(PostgresSite { id: site.id, participant, shared }))
     }
@@ -103,7 +103,7 @@ impl fmt::Debug for PostgresSite {
     }
 }
 
-impl Shared {
+impl SharedSite {
     /// Returns a unique timestamp. The server does not provide commit timestamps.
     pub(super) fn clock(&self) -> Timestamp {
         self.clock.now()
@@ -131,7 +131,7 @@ impl Shared {
         Link::begin(&self.control, begin).await
     }
 
-    async fn ask_statistics(&self, fragment: FragmentId) -> Result<()> {
+    async fn fetch_statistics(&self, fragment: FragmentId) -> Result<()> {
         let relation = match self.layouts.read().get(&fragment) {
             Some(layout) => layout.relation.clone(),
             None => format!("{}.{}", quote(&self.options.schema), quote(&table_name(fragment))),
@@ -148,7 +148,7 @@ impl Shared {
             u64::try_from(number).unwrap_or_default()
         };
         let (rows, bytes) = (read(0), read(1));
-        self.statistics.learn(fragment, rows, bytes);
+        self.statistics.update(fragment, rows, bytes);
         Ok(())
     }
 }
@@ -191,10 +191,10 @@ impl Site for PostgresSite {
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
-        let known = self.shared.statistics.of(fragment, |runtime| {
+        let known = self.shared.statistics.get_or_refresh(fragment, |runtime| {
             let shared = self.shared.clone();
             runtime.spawn(async move {
-                if let Err(error) = shared.ask_statistics(fragment).await {
+                if let Err(error) = shared.fetch_statistics(fragment).await {
                     tracing::debug!(site = shared.name.0, %error, "could not fetch table statistics");
                 }
             });
@@ -203,11 +203,11 @@ impl Site for PostgresSite {
         FragmentStatistics { modifications: self.shared.clock().0, ..known }
     }
 
-    fn updates_rows(&self) -> bool {
+    fn supports_update_row(&self) -> bool {
         true
     }
 
-    fn answers_queries(&self) -> bool {
+    fn supports_query_pushdown(&self) -> bool {
         true
     }
 
@@ -219,11 +219,11 @@ impl Site for PostgresSite {
         let table = format!("{}.{}", quote(&self.shared.options.schema), quote(&table_name(fragment)));
         // Adopted tables have other names and are never dropped. Wait only briefly for readers, because other
         // statements would queue behind the DROP.
-        let link = self.shared.control(&format!("BEGIN; SET LOCAL lock_timeout = {PURGE_PATIENCE}")).await?;
+        let link = self.shared.control(&format!("BEGIN; SET LOCAL lock_timeout = {PURGE_LOCK_MS}")).await?;
         link.execute(&format!("DROP TABLE IF EXISTS {table}; COMMIT")).await?;
-        link.ended();
+        link.mark_ended();
         self.shared.layouts.write().remove(&fragment);
-        self.shared.statistics.forget(fragment);
+        self.shared.statistics.remove(fragment);
         Ok(())
     }
 
@@ -236,17 +236,17 @@ impl Site for PostgresSite {
             ));
         }
         let begin =
-            format!("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL lock_timeout = {SURVEY_LOCK_MS}");
+            format!("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL lock_timeout = {INTROSPECT_LOCK_MS}");
         let link = self.shared.control(&begin).await?;
-        let schema_there = "SELECT to_regnamespace($1) IS NOT NULL";
-        let known = link.query(schema_there, &[(&quote(schema), Type::TEXT)]).await?;
+        let schema_exists_sql = "SELECT to_regnamespace($1) IS NOT NULL";
+        let known = link.query(schema_exists_sql, &[(&quote(schema), Type::TEXT)]).await?;
         if !known.first().is_some_and(|row| row.try_get(0).unwrap_or(false)) {
             return Err(Error::new(
                 ErrorKind::InvalidSchema,
                 format!("schema \"{schema}\" does not exist at site \"{site}\""),
             ));
         }
-        survey::tables(&link, &quote(schema)).await
+        introspect::tables(&link, &quote(schema)).await
     }
 
     async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
@@ -257,8 +257,9 @@ impl Site for PostgresSite {
         let link = self.shared.control("BEGIN READ ONLY").await?;
         // A standby lists prepared transactions only after it is promoted. Check for recovery first, because the list
         // is complete before recovery ends.
-        let recovers = self.shared.control.in_time(link.query("SELECT pg_is_in_recovery()", &[])).await?;
-        if !recovers.first().is_some_and(|row| matches!(row.try_get(0), Ok(false))) {
+        let in_recovery =
+            self.shared.control.with_control_timeout(link.query("SELECT pg_is_in_recovery()", &[])).await?;
+        if !in_recovery.first().is_some_and(|row| matches!(row.try_get(0), Ok(false))) {
             return Err(self
                 .shared
                 .name
@@ -266,8 +267,8 @@ impl Site for PostgresSite {
         }
         let sql = "SELECT gid, (EXTRACT(EPOCH FROM prepared) * 1000000)::bigint FROM pg_prepared_xacts \
                    WHERE database = current_database() AND starts_with(gid, $1) ORDER BY gid";
-        let asked = link.query(sql, &[(&PreparedName::PREFIX, Type::TEXT)]);
-        let rows = self.shared.control.in_time(asked).await?;
+        let listing = link.query(sql, &[(&PreparedName::PREFIX, Type::TEXT)]);
+        let rows = self.shared.control.with_control_timeout(listing).await?;
         // Skip invalid names, which Atoll cannot have written.
         let named = |row: &tokio_postgres::Row| {
             let name = PreparedName::new(row.try_get::<_, String>(0).ok()?).ok()?;
@@ -279,62 +280,62 @@ impl Site for PostgresSite {
     async fn waits(&self) -> Result<Vec<(u64, u64)>> {
         let sql = "SELECT DISTINCT l.pid::bigint, b.pid::bigint FROM pg_locks l, unnest(pg_blocking_pids(l.pid)) b(pid) \
                    WHERE NOT l.granted";
-        let link = Link::free(&self.shared.control).await?;
-        let rows = self.shared.control.in_time(link.query(sql, &[])).await?;
+        let link = Link::autocommit(&self.shared.control).await?;
+        let rows = self.shared.control.with_control_timeout(link.query(sql, &[])).await?;
         // Skip blockers without a process. They are prepared transactions, which never wait.
         let process = |row: &tokio_postgres::Row, at| u64::try_from(row.try_get::<_, i64>(at).ok()?).ok();
         Ok(rows.iter().filter_map(|row| Some((process(row, 0)?, process(row, 1).filter(|pid| *pid > 0)?))).collect())
     }
 
-    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<Finished> {
+    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
         // Prefer the main pool, to which the preparing branch has just returned its connection.
-        let link = match Link::spare(&self.shared.pool).await {
+        let link = match Link::try_autocommit(&self.shared.pool).await {
             Some(link) => link,
-            None => Link::free(&self.shared.control).await?,
+            None => Link::autocommit(&self.shared.control).await?,
         };
         let verb = if commit { "COMMIT" } else { "ROLLBACK" };
-        match self.shared.control.in_time(link.execute(&format!("{verb} PREPARED '{name}'"))).await {
-            Ok(()) => Ok(Finished::Now),
-            Err(error) if error.kind() == ErrorKind::UndefinedObject => Ok(Finished::Missing),
+        match self.shared.control.with_control_timeout(link.execute(&format!("{verb} PREPARED '{name}'"))).await {
+            Ok(()) => Ok(FinishOutcome::Now),
+            Err(error) if error.kind() == ErrorKind::UndefinedObject => Ok(FinishOutcome::Missing),
             Err(error) => Err(error),
         }
     }
 
     async fn read_mark(&self, name: &str) -> Result<StoredMark> {
-        self.shared.control.in_time(marks::read(&self.shared, name)).await
+        self.shared.control.with_control_timeout(marks::read(&self.shared, name)).await
     }
 
     async fn swap_mark(&self, name: &str, old: Option<&str>, new: &str) -> Result<bool> {
-        self.shared.control.in_time(marks::swap(&self.shared, name, old, new)).await
+        self.shared.control.with_control_timeout(marks::swap(&self.shared, name, old, new)).await
     }
 
     async fn check_member(&self) -> Result<()> {
-        self.shared.control.in_time(member::check_server(&self.shared)).await
+        self.shared.control.with_control_timeout(member::check_server(&self.shared)).await
     }
 
     async fn check_member_table(&self, at: &Replica) -> Result<()> {
-        self.shared.control.in_time(member::check_table(&self.shared, &*self.shared.layout(at)?)).await
+        self.shared.control.with_control_timeout(member::check_table(&self.shared, &*self.shared.layout(at)?)).await
     }
 
-    async fn refuse(&self, lost: Lost) -> Result<()> {
+    async fn fence_incarnations(&self, lost: FenceTarget) -> Result<()> {
         let Some(owner) = &self.shared.owner else { return Ok(()) };
-        let (those, but) = match lost {
-            Lost::Run(run) => (format!("%[{}]", owner.of(run)), String::new()),
-            Lost::AllOthers => (format!("%[{}%]", owner.of_all()), format!("%[{}]", owner.own())),
+        let (include_pattern, exclude_pattern) = match lost {
+            FenceTarget::Incarnation(run) => (format!("%[{}]", owner.marker_of(run)), String::new()),
+            FenceTarget::AllOthers => (format!("%[{}%]", owner.cluster_prefix()), format!("%[{}]", owner.own_marker())),
         };
         // A terminated backend stays listed until its transaction has been rolled back.
         let sql = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
                    WHERE datname = current_database() AND application_name LIKE $1 AND application_name NOT LIKE $2";
-        let link = Link::free(&self.shared.control).await?;
-        let ending = async {
+        let link = Link::autocommit(&self.shared.control).await?;
+        let terminate_all = async {
             loop {
-                let rows = link.query(sql, &[(&those, Type::TEXT), (&but, Type::TEXT)]).await?;
+                let rows = link.query(sql, &[(&include_pattern, Type::TEXT), (&exclude_pattern, Type::TEXT)]).await?;
                 if rows.first().and_then(|row| row.try_get::<_, i64>(0).ok()) == Some(0) {
                     return Ok(());
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(TERMINATE_POLL_INTERVAL).await;
             }
         };
-        self.shared.control.in_time(ending).await
+        self.shared.control.with_control_timeout(terminate_all).await
     }
 }

@@ -3,7 +3,7 @@
 //! Subtransactions have their own ids, which the server omits from a snapshot's list. An unlisted id between `xmin` and
 //! `xmax` therefore belongs either to a finished transaction or to a subtransaction of a running one.
 //!
-//! Invariant: a [`Shown::Yes`] version was committed before the snapshot was taken, and a [`Shown::No`] version was
+//! Invariant: a [`Visibility::Visible`] version was committed before the snapshot was taken, and a [`Visibility::Invisible`] version was
 //! not.
 
 /// A snapshot. Transactions below `xmin` have ended, those from `xmax` on have not started, and the listed ones are in
@@ -12,22 +12,22 @@
 pub(super) struct Snapshot {
     xmin: u64,
     xmax: u64,
-    under_way: Vec<u64>,
+    in_progress: Vec<u64>,
 }
 
 /// The first normal transaction id. Rows with a lower id are visible to all transactions.
-const FIRST_ORDINARY: u32 = 3;
+const FIRST_NORMAL_XID: u32 = 3;
 
 /// A version that appears more than this many transactions newer than a snapshot is in fact from before a wraparound.
-const FAR: u64 = 1 << 30;
+const MAX_XID_LEAD: u64 = 1 << 30;
 
 /// The visibility of a row version in a snapshot. Unless it is visible, this includes the 64-bit id of the writing
 /// transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Shown {
-    Yes,
-    No(u64),
-    Perhaps(u64),
+pub(super) enum Visibility {
+    Visible,
+    Invisible(u64),
+    Uncertain(u64),
 }
 
 impl Snapshot {
@@ -35,29 +35,29 @@ impl Snapshot {
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split(':');
         let (xmin, xmax) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-        let under_way = parts.next()?.split(',').filter(|x| !x.is_empty());
-        Some(Snapshot { xmin, xmax, under_way: under_way.map(|x| x.parse().ok()).collect::<Option<_>>()? })
+        let in_progress = parts.next()?.split(',').filter(|x| !x.is_empty());
+        Some(Snapshot { xmin, xmax, in_progress: in_progress.map(|x| x.parse().ok()).collect::<Option<_>>()? })
     }
 
     /// Returns the visibility of a row version with the given `xmin`. Rows have 32-bit transaction ids, and snapshots
     /// 64-bit ones.
-    pub(super) fn shows(&self, version: u32) -> Shown {
-        if version < FIRST_ORDINARY {
-            return Shown::Yes;
+    pub(super) fn visibility(&self, version: u32) -> Visibility {
+        if version < FIRST_NORMAL_XID {
+            return Visibility::Visible;
         }
-        let round = 1u64 << 32;
-        let mut full = self.xmax / round * round + u64::from(version);
-        if full > self.xmax + round / 2 {
-            full = full.saturating_sub(round);
-        } else if full + round / 2 < self.xmax {
-            full += round;
+        let epoch_size = 1u64 << 32;
+        let mut full = self.xmax / epoch_size * epoch_size + u64::from(version);
+        if full > self.xmax + epoch_size / 2 {
+            full = full.saturating_sub(epoch_size);
+        } else if full + epoch_size / 2 < self.xmax {
+            full += epoch_size;
         }
-        if full < self.xmin || full > self.xmax + FAR {
-            Shown::Yes
-        } else if full >= self.xmax || self.under_way.contains(&full) {
-            Shown::No(full)
+        if full < self.xmin || full > self.xmax + MAX_XID_LEAD {
+            Visibility::Visible
+        } else if full >= self.xmax || self.in_progress.contains(&full) {
+            Visibility::Invisible(full)
         } else {
-            Shown::Perhaps(full)
+            Visibility::Uncertain(full)
         }
     }
 }
@@ -67,26 +67,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_snapshot_shows() {
+    fn classifies_row_versions() {
         let s = Snapshot::parse("100:105:100,103").expect("the snapshot should parse");
-        let yes = [2, 99].map(|version| (version, Shown::Yes));
-        let no = [100, 103, 105].map(|version| (version, Shown::No(version.into())));
-        let perhaps = [101, 104].map(|version| (version, Shown::Perhaps(version.into())));
+        let yes = [2, 99].map(|version| (version, Visibility::Visible));
+        let no = [100, 103, 105].map(|version| (version, Visibility::Invisible(version.into())));
+        let perhaps = [101, 104].map(|version| (version, Visibility::Uncertain(version.into())));
         for (version, shown) in yes.into_iter().chain(no).chain(perhaps) {
-            assert_eq!(s.shows(version), shown, "{version}");
+            assert_eq!(s.visibility(version), shown, "{version}");
         }
-        assert!(Snapshot::parse("1:1:").is_some_and(|s| s.under_way.is_empty()));
+        assert!(Snapshot::parse("1:1:").is_some_and(|s| s.in_progress.is_empty()));
         assert_eq!(Snapshot::parse("1:x:"), None);
     }
 
     #[test]
-    fn numbers_come_round_again() {
-        let round = 1u64 << 32;
-        let s = Snapshot { xmin: round + 10, xmax: round + 10, under_way: vec![] };
-        assert_eq!(s.shows(u32::MAX), Shown::Yes, "just before wraparound");
-        assert_eq!(s.shows(12), Shown::No(round + 12), "just after the snapshot");
+    fn handles_xid_wraparound() {
+        let epoch_size = 1u64 << 32;
+        let s = Snapshot { xmin: epoch_size + 10, xmax: epoch_size + 10, in_progress: vec![] };
+        assert_eq!(s.visibility(u32::MAX), Visibility::Visible, "just before wraparound");
+        assert_eq!(s.visibility(12), Visibility::Invisible(epoch_size + 12), "just after the snapshot");
         // A version from two billion transactions ago.
-        let s = Snapshot { xmin: round / 2 + 200, xmax: round / 2 + 200, under_way: vec![] };
-        assert_eq!(s.shows(100), Shown::Yes);
+        let s = Snapshot { xmin: epoch_size / 2 + 200, xmax: epoch_size / 2 + 200, in_progress: vec![] };
+        assert_eq!(s.visibility(100), Visibility::Visible);
     }
 }

@@ -58,8 +58,8 @@ where
     type Future = Pin<Box<dyn Future<Output = io::Result<Encrypted<S>>> + Send>>;
 
     fn connect(self, stream: S) -> Self::Future {
-        let shaking = self.connector.connect(self.name, stream);
-        Box::pin(async move { Ok(Encrypted(shaking.await?)) })
+        let handshake = self.connector.connect(self.name, stream);
+        Box::pin(async move { Ok(Encrypted(handshake.await?)) })
     }
 }
 

@@ -14,17 +14,17 @@ const MODIFIER_HEADER: i32 = 4;
 /// Returns the site's type for a column, including the collation.
 pub(super) fn declared(column: &Column) -> Result<String> {
     let ty = &column.ty;
-    let refused = |why: &str| {
+    let unsupported = |reason: &str| {
         Err(Error::unsupported(format!(
             "column \"{}\" of type {ty} at a PostgreSQL site is not supported",
             column.name
         ))
-        .detail(why))
+        .detail(reason))
     };
     if let SqlType::Array(item) = ty
         && matches!(**item, SqlType::Array(_))
     {
-        return refused("PostgreSQL supports multidimensional arrays, but not arrays of arrays.");
+        return unsupported("PostgreSQL supports multidimensional arrays, but not arrays of arrays.");
     }
     Ok(if is_text(ty) { format!("{ty} COLLATE \"C\"") } else { ty.to_string() })
 }
@@ -39,13 +39,13 @@ pub(super) fn is_text(ty: &SqlType) -> bool {
 }
 
 /// Returns the cast, if any, that an element from `unnest` needs to get the given type. Array values are sent as text.
-pub(super) fn from_list(ty: &SqlType) -> String {
+pub(super) fn unnest_cast(ty: &SqlType) -> String {
     // A lookup value may have more fractional second digits than the column.
     if matches!(ty, SqlType::Array(_)) { format!("::{}", ty.without_second_digits()) } else { String::new() }
 }
 
 /// Maps a site's type OID and modifier to an Atoll type. Returns `None` if Atoll cannot represent its values.
-pub(super) fn of_site(oid: u32, modifier: i32) -> Option<SqlType> {
+pub(super) fn from_site_type(oid: u32, modifier: i32) -> Option<SqlType> {
     let limited = (modifier >= MODIFIER_HEADER).then_some(modifier - MODIFIER_HEADER);
     let digits = u8::try_from(modifier).ok();
     let bare = SqlType::from_pg_oid(oid).filter(|ty| ty.pg_oid() == oid)?;
@@ -66,16 +66,16 @@ pub(super) fn of_site(oid: u32, modifier: i32) -> Option<SqlType> {
         SqlType::Timestamp(_) => SqlType::Timestamp(digits),
         SqlType::TimestampTz(_) => SqlType::TimestampTz(digits),
         // An array's modifier applies to its elements.
-        SqlType::Array(item) => SqlType::Array(Box::new(of_site(item.pg_oid(), modifier)?)),
+        SqlType::Array(item) => SqlType::Array(Box::new(from_site_type(item.pg_oid(), modifier)?)),
         other => other,
     })
 }
 
 /// Returns true if a column of type `site` holds the values of type `table`. The types must match or both be text of
 /// unlimited length.
-pub(super) fn carries(site: &SqlType, table: &SqlType) -> bool {
-    let loose = |ty: &SqlType| matches!(ty, SqlType::Text | SqlType::Varchar(None));
-    site.has_values_of(table) || (loose(site) && loose(table))
+pub(super) fn is_compatible(site: &SqlType, table: &SqlType) -> bool {
+    let is_unlimited_text = |ty: &SqlType| matches!(ty, SqlType::Text | SqlType::Varchar(None));
+    site.has_values_of(table) || (is_unlimited_text(site) && is_unlimited_text(table))
 }
 
 #[cfg(test)]
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn modifiers_are_read() {
+    fn decodes_type_modifiers() {
         for (oid, modifier, ty) in [
             (1043, -1, Some(SqlType::Varchar(None))),
             (1043, 24, Some(SqlType::Varchar(Some(20)))),
@@ -104,14 +104,14 @@ mod tests {
             (1184, 3, Some(SqlType::TimestampTz(Some(3)))),
             (1183, 6, Some(SqlType::Array(Box::new(SqlType::Time(Some(6)))))),
         ] {
-            assert_eq!(of_site(oid, modifier), ty, "{oid} {modifier}");
+            assert_eq!(from_site_type(oid, modifier), ty, "{oid} {modifier}");
         }
     }
 
     #[test]
-    fn columns_round_as_their_table_does_or_carry_nothing() {
-        assert!(carries(&SqlType::Timestamp(Some(6)), &SqlType::Timestamp(None)));
-        assert!(!carries(&SqlType::Timestamp(Some(3)), &SqlType::Timestamp(None)));
-        assert!(!carries(&SqlType::Timestamp(None), &SqlType::Timestamp(Some(3))));
+    fn fractional_second_precision_must_match() {
+        assert!(is_compatible(&SqlType::Timestamp(Some(6)), &SqlType::Timestamp(None)));
+        assert!(!is_compatible(&SqlType::Timestamp(Some(3)), &SqlType::Timestamp(None)));
+        assert!(!is_compatible(&SqlType::Timestamp(None), &SqlType::Timestamp(Some(3))));
     }
 }

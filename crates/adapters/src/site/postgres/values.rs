@@ -42,7 +42,7 @@ impl Encoded {
 
 /// The values of one column as an array parameter.
 #[derive(Debug)]
-pub(super) struct Params<'a>(pub(super) &'a SqlType, pub(super) Vec<&'a Value>);
+pub(super) struct ArrayParam<'a>(pub(super) &'a SqlType, pub(super) Vec<&'a Value>);
 
 /// A parameter and its type, as the driver requires.
 pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
@@ -55,7 +55,7 @@ pub(super) fn param_type(ty: &SqlType) -> Type {
 
 /// Like [`param_type`], for an array of such values. Array values are sent as text, because `unnest` would flatten
 /// them.
-pub(super) fn params_type(ty: &SqlType) -> Type {
+pub(super) fn array_param_type(ty: &SqlType) -> Type {
     match ty {
         SqlType::Array(_) => Type::TEXT_ARRAY,
         ty => param_type(&SqlType::Array(Box::new(ty.clone()))),
@@ -92,9 +92,9 @@ impl ToSql for Encoded {
     to_sql_checked!();
 }
 
-impl ToSql for Params<'_> {
+impl ToSql for ArrayParam<'_> {
     fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn StdError + Sync + Send>> {
-        let Params(ty, values) = self;
+        let ArrayParam(ty, values) = self;
         let oid = if matches!(ty, SqlType::Array(_)) { Type::TEXT.oid() } else { ty.pg_oid() };
         array(oid, values, out, |value, out| match ty {
             SqlType::Array(_) => {
@@ -217,31 +217,31 @@ pub(super) fn decode(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
         }
         SqlType::Uuid => Value::Text(text::uuid_text(fixed(bytes)?)),
         SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Json | SqlType::Jsonb => {
-            Value::Text(characters(ty, bytes)?.to_owned())
+            Value::Text(decode_text(ty, bytes)?.to_owned())
         }
         SqlType::Bytea => Value::Bytea(bytes.to_vec()),
         SqlType::Date => Value::Date(date(bytes)?),
         SqlType::Time(_) => Value::Time(i64::from_be_bytes(fixed(bytes)?)),
-        SqlType::Timestamp(_) => Value::Timestamp(instant(bytes)?),
-        SqlType::TimestampTz(_) => Value::TimestampTz(instant(bytes)?),
+        SqlType::Timestamp(_) => Value::Timestamp(decode_timestamp(bytes)?),
+        SqlType::TimestampTz(_) => Value::TimestampTz(decode_timestamp(bytes)?),
         SqlType::Array(item) => Value::Array(
             elements(bytes)?
                 .into_iter()
                 .map(|element| element.map_or(Ok(Value::Null), |bytes| decode(item, bytes)))
                 .collect::<Result<_>>()?,
         ),
-        SqlType::Inet => Value::Text(address(bytes)?),
-        SqlType::Interval => Value::Text(span(bytes)?),
+        SqlType::Inet => Value::Text(decode_inet(bytes)?),
+        SqlType::Interval => Value::Text(decode_interval(bytes)?),
     })
 }
 
 /// Decodes an `inet` to text.
-pub(super) fn address(bytes: &[u8]) -> Result<String> {
+pub(super) fn decode_inet(bytes: &[u8]) -> Result<String> {
     Inet::from_bytes(bytes).map(|address| address.to_string()).ok_or_else(|| malformed("unknown inet address family"))
 }
 
 /// Decodes an `interval` to text.
-pub(super) fn span(bytes: &[u8]) -> Result<String> {
+pub(super) fn decode_interval(bytes: &[u8]) -> Result<String> {
     let [a, b, c, d, e, f, g, h, days @ .., m, n, o, p] = fixed::<16>(bytes)?;
     let span = Interval {
         months: i32::from_be_bytes([m, n, o, p]),
@@ -262,7 +262,7 @@ pub(super) fn boolean(bytes: &[u8]) -> Result<bool> {
 }
 
 /// Decodes a value of a text type, removing the `jsonb` version byte and `char` padding.
-pub(super) fn characters<'a>(ty: &SqlType, bytes: &'a [u8]) -> Result<&'a str> {
+pub(super) fn decode_text<'a>(ty: &SqlType, bytes: &'a [u8]) -> Result<&'a str> {
     let bytes = match (ty, bytes) {
         (SqlType::Jsonb, [JSONB_VERSION, rest @ ..]) => rest,
         (SqlType::Jsonb, _) => return Err(malformed("unknown jsonb version")),
@@ -276,15 +276,15 @@ pub(super) fn characters<'a>(ty: &SqlType, bytes: &'a [u8]) -> Result<&'a str> {
 /// Decodes a `date` to days since the Unix epoch.
 pub(super) fn date(bytes: &[u8]) -> Result<i32> {
     let days = i32::from_be_bytes(fixed(bytes)?);
-    let known = days.checked_add(EPOCH_DAYS).filter(|_| days != i32::MIN);
-    known.ok_or_else(infinite)
+    let shifted = days.checked_add(EPOCH_DAYS).filter(|_| days != i32::MIN);
+    shifted.ok_or_else(infinite)
 }
 
 /// Decodes a `timestamp` or `timestamptz` to microseconds since the Unix epoch.
-pub(super) fn instant(bytes: &[u8]) -> Result<i64> {
+pub(super) fn decode_timestamp(bytes: &[u8]) -> Result<i64> {
     let micros = i64::from_be_bytes(fixed(bytes)?);
-    let known = micros.checked_add(EPOCH_MICROS).filter(|_| micros != i64::MIN);
-    known.ok_or_else(infinite)
+    let shifted = micros.checked_add(EPOCH_MICROS).filter(|_| micros != i64::MIN);
+    shifted.ok_or_else(infinite)
 }
 
 /// Splits an array into its undecoded elements.
@@ -300,8 +300,8 @@ pub(super) fn elements(bytes: &[u8]) -> Result<Vec<Option<&[u8]>>> {
     array.values().collect().map_err(|e| malformed(&e.to_string()))
 }
 
-fn malformed(why: &str) -> Error {
-    Error::new(ErrorKind::InvalidBinary, format!("malformed value from site: {why}"))
+fn malformed(reason: &str) -> Error {
+    Error::new(ErrorKind::InvalidBinary, format!("malformed value from site: {reason}"))
 }
 
 fn infinite() -> Error {
@@ -317,7 +317,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_come_back() -> Result<()> {
+    fn values_round_trip() -> Result<()> {
         let array = |items: Vec<Value>| Value::Array(items);
         for (ty, value) in [
             (SqlType::Bool, Value::Bool(true)),
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_held_is_refused() {
+    fn rejects_unrepresentable_values() {
         for days in [i32::MIN, i32::MAX] {
             assert!(decode(&SqlType::Date, &days.to_be_bytes()).is_err());
         }

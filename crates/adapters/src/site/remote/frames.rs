@@ -5,19 +5,19 @@
 //! not at all.
 
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_ports::transport::MAX_MESSAGE;
+use atoll_ports::transport::MAX_MESSAGE_BYTES;
 use bytes::{Buf as _, Bytes, BytesMut};
 use std::collections::VecDeque;
 
 /// The maximum size of a message in bytes. It is large enough to amortize per-message overhead, and small enough not to
 /// delay other streams.
-const MESSAGE: usize = 1 << 20;
-const _: () = assert!(MESSAGE <= MAX_MESSAGE);
+const MESSAGE_BYTES: usize = 1 << 20;
+const _: () = assert!(MESSAGE_BYTES <= MAX_MESSAGE_BYTES);
 
 /// The maximum size of a frame in bytes: the write limit of an embedded transaction, plus overhead.
 const MAX_FRAME: usize = 1 << 30;
 
-const HEAD: usize = size_of::<u32>();
+const HEADER_BYTES: usize = size_of::<u32>();
 
 /// Frames waiting to be sent.
 #[derive(Default)]
@@ -33,14 +33,14 @@ impl Outbox {
     /// The error of `write`, or `ProgramLimit` if the frame is too large.
     pub(super) fn frame(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
         let start = self.written.len();
-        self.written.extend_from_slice(&[0; HEAD]);
-        let outcome = write(&mut self.written).and_then(|()| match self.written.len() - start - HEAD {
+        self.written.extend_from_slice(&[0; HEADER_BYTES]);
+        let outcome = write(&mut self.written).and_then(|()| match self.written.len() - start - HEADER_BYTES {
             length if length <= MAX_FRAME => Ok(length),
             length => Err(too_large(length)),
         });
         match outcome {
             Ok(length) => {
-                self.written[start..start + HEAD].copy_from_slice(&(length as u32).to_le_bytes());
+                self.written[start..start + HEADER_BYTES].copy_from_slice(&(length as u32).to_le_bytes());
                 Ok(())
             }
             Err(error) => {
@@ -57,7 +57,7 @@ impl Outbox {
         self.cut.append(&mut other.cut);
     }
 
-    /// Returns the next message. It stays queued until [`Outbox::sent`] is called, so sending can safely be cancelled.
+    /// Returns the next message. It stays queued until [`Outbox::mark_sent`] is called, so sending can safely be cancelled.
     pub(super) fn message(&mut self) -> Option<Bytes> {
         if self.cut.is_empty() {
             self.cut();
@@ -68,8 +68,8 @@ impl Outbox {
     /// Splits the buffered frames into messages.
     fn cut(&mut self) {
         let mut all = Bytes::from(std::mem::take(&mut self.written));
-        while all.len() > MESSAGE {
-            self.cut.push_back(all.split_to(MESSAGE));
+        while all.len() > MESSAGE_BYTES {
+            self.cut.push_back(all.split_to(MESSAGE_BYTES));
         }
         if !all.is_empty() {
             self.cut.push_back(all);
@@ -77,7 +77,7 @@ impl Outbox {
     }
 
     /// Removes the first message after it has been sent.
-    pub(super) fn sent(&mut self) {
+    pub(super) fn mark_sent(&mut self) {
         self.cut.pop_front();
     }
 }
@@ -86,7 +86,7 @@ impl Outbox {
 #[derive(Default)]
 pub(super) struct Inbox {
     /// The part of a frame received so far.
-    begun: BytesMut,
+    partial: BytesMut,
 }
 
 impl Inbox {
@@ -95,20 +95,20 @@ impl Inbox {
     /// # Errors
     /// `ProgramLimit` if the frame is too large.
     pub(super) fn frame(&mut self, message: &mut Bytes) -> Result<Option<Bytes>> {
-        if self.begun.is_empty()
+        if self.partial.is_empty()
             && let Some(length) = length(message)?
-            && message.len() >= HEAD + length
+            && message.len() >= HEADER_BYTES + length
         {
-            message.advance(HEAD);
+            message.advance(HEADER_BYTES);
             return Ok(Some(message.split_to(length)));
         }
         while !message.is_empty() {
-            let whole = HEAD + length(&self.begun)?.unwrap_or(0);
-            let lacking = (whole - self.begun.len()).min(message.len());
-            self.begun.extend_from_slice(&message.split_to(lacking));
-            if length(&self.begun)?.is_some_and(|length| self.begun.len() == HEAD + length) {
-                let mut frame = self.begun.split().freeze();
-                frame.advance(HEAD);
+            let whole = HEADER_BYTES + length(&self.partial)?.unwrap_or(0);
+            let lacking = (whole - self.partial.len()).min(message.len());
+            self.partial.extend_from_slice(&message.split_to(lacking));
+            if length(&self.partial)?.is_some_and(|length| self.partial.len() == HEADER_BYTES + length) {
+                let mut frame = self.partial.split().freeze();
+                frame.advance(HEADER_BYTES);
                 return Ok(Some(frame));
             }
         }
@@ -118,7 +118,7 @@ impl Inbox {
 
 /// Returns the length of the frame at the start of `bytes`, or `None` if its header is incomplete.
 fn length(bytes: &[u8]) -> Result<Option<usize>> {
-    let Some(head) = bytes.first_chunk::<HEAD>() else { return Ok(None) };
+    let Some(head) = bytes.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
     let length = u32::from_le_bytes(*head) as usize;
     if length > MAX_FRAME { Err(too_large(length)) } else { Ok(Some(length)) }
 }
@@ -147,7 +147,7 @@ mod tests {
     fn messages(mut out: Outbox) -> Vec<Bytes> {
         std::iter::from_fn(|| {
             let message = out.message()?;
-            out.sent();
+            out.mark_sent();
             Some(message)
         })
         .collect()
@@ -164,16 +164,16 @@ mod tests {
     }
 
     #[test]
-    fn frames_arrive_as_they_were_sent() -> Result<()> {
-        let sent = [vec![1; 3], vec![], vec![2; MESSAGE], vec![3; 2 * MESSAGE + 7], vec![4], vec![]];
+    fn frames_round_trip() -> Result<()> {
+        let sent = [vec![1; 3], vec![], vec![2; MESSAGE_BYTES], vec![3; 2 * MESSAGE_BYTES + 7], vec![4], vec![]];
         let messages = messages(outbox(&sent));
-        assert!(messages.len() == 4 && messages.iter().all(|m| m.len() <= MESSAGE));
+        assert!(messages.len() == 4 && messages.iter().all(|m| m.len() <= MESSAGE_BYTES));
         assert_eq!(frames(messages)?, sent);
         Ok(())
     }
 
     #[test]
-    fn wherever_they_are_cut() -> Result<()> {
+    fn frames_can_be_split_at_any_byte() -> Result<()> {
         let sent = [vec![1, 2, 3], vec![], vec![4], vec![5; 9], vec![]];
         let [whole] = &messages(outbox(&sent))[..] else { panic!("expected one message") };
         for size in 1..=whole.len() {
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_written_is_not_sent() {
+    fn discards_failed_frame_and_rejects_oversized_frame() {
         let mut out = outbox(&[vec![1]]);
         let failed = out.frame(|to| {
             to.push(9);

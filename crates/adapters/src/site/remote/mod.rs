@@ -19,21 +19,21 @@
 //! unreachable.
 
 use self::branch::RemoteBranch;
-use self::definitions::Known;
-use self::line::Line;
+use self::branch_stream::BranchStream;
+use self::definitions::NumberedDefinition;
 use self::peer::Peer;
-use self::wire::{At, Columns, Outcome, Question, Request, Sender, Wanted};
-use crate::nearby::Nearby;
+use self::wire::{ColumnMask, Outcome, ReplicaRef, Request, RowRequest, SenderHeader, SiteRequest};
+use crate::per_event_loop::PerEventLoop;
 use crate::site::batcher::Batcher;
 use crate::site::clock::Clock;
-use crate::site::postgres::in_words;
-use crate::site::statistics::Statistics;
+use crate::site::postgres::display_query;
+use crate::site::statistics::StatisticsCache;
 use atoll_macros::dyn_async;
 use atoll_model::{ErrorKind, FragmentId, Result, Row, SiteEngine, SiteId, Value};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
-    Branch, BranchOptions, Finished, FragmentStatistics, Lost, ParticipantId, PreparedBranch, PreparedName, Replica,
-    Site,
+    Branch, BranchOptions, FenceTarget, FinishOutcome, FragmentStatistics, ParticipantId, PreparedBranch, PreparedName,
+    Replica, Site,
 };
 use atoll_ports::transport::{Service, Transport};
 use parking_lot::Mutex;
@@ -46,33 +46,33 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 mod branch;
+mod branch_stream;
 mod definitions;
 mod frames;
-mod line;
+mod incarnations;
 mod peer;
-mod runs;
 mod scan;
 mod server;
 mod wire;
 
-pub use peer::Pace;
-pub use runs::Runs;
-pub use server::{Host, SiteServer};
+pub use incarnations::Incarnations;
+pub use peer::ProbeTiming;
+pub use server::{SiteHost, SiteServer};
 
 /// How long the shared stream is used before it is replaced. A stream that was opened through a third node keeps that
 /// route even after the node is directly reachable again.
-const RENEWED: Duration = Duration::from_secs(10);
+const SHARED_STREAM_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The interval between attempts to query the outcome of a commit.
-const RETRY: Duration = Duration::from_millis(50);
+const OUTCOME_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The identity under which another node's sites are used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Caller {
     /// The coordinator's epoch.
     pub epoch: u64,
-    /// The caller's incarnation number. Its requests are [rejected](SiteServer::learn) once that incarnation has ended.
-    pub run: u32,
+    /// The caller's incarnation number. Its requests are [rejected](SiteServer::fence_incarnations) once that incarnation has ended.
+    pub incarnation: u32,
 }
 
 /// The participant to access on another node.
@@ -95,23 +95,23 @@ pub struct RemoteNode {
     participant: ParticipantId,
     peer: Arc<Peer>,
     /// The shared stream of each event loop, for requests that belong to no branch.
-    beside: Nearby<Mutex<Common>>,
-    reads: Batcher<Read, Result<Option<Row>>>,
-    statistics: Statistics,
+    shared_streams: PerEventLoop<Mutex<SharedStream>>,
+    reads: Batcher<PointRead, Result<Option<Row>>>,
+    statistics: StatisticsCache,
     /// Generates commit ids.
-    commits: Clock,
+    commit_ids: Clock,
 }
 
 /// A shared stream and the time at which it was created.
-type Common = Option<(Instant, Arc<Line>)>;
+type SharedStream = Option<(Instant, Arc<BranchStream>)>;
 
 /// A request to read one committed row.
 #[derive(Clone)]
-struct Read {
-    at: At,
-    table: Arc<Known>,
+struct PointRead {
+    at: ReplicaRef,
+    table: Arc<NumberedDefinition>,
     key: Vec<Value>,
-    columns: Columns,
+    columns: ColumnMask,
 }
 
 impl RemoteNode {
@@ -128,21 +128,21 @@ impl RemoteNode {
         has_left: impl Fn() -> bool + Send + Sync + 'static,
         target: impl Into<Target>,
         caller: Caller,
-        pace: Pace,
-        runs: watch::Receiver<Runs>,
+        pace: ProbeTiming,
+        runs: watch::Receiver<Incarnations>,
     ) -> Arc<Self> {
         let (service, participant) = match target.into() {
             Target::Sites(participant) => (Service::Sites, participant),
             Target::Group(group) => (Service::Groups, ParticipantId(group.0)),
         };
-        let sender = Sender { version: wire::FIRST, epoch: caller.epoch, run: caller.run };
+        let sender = SenderHeader { version: wire::MIN_VERSION, epoch: caller.epoch, incarnation: caller.incarnation };
         Arc::new(RemoteNode {
             participant,
             peer: Peer::new(transport, service, Box::new(address), Box::new(has_left), sender, pace, runs),
-            beside: Nearby::default(),
+            shared_streams: PerEventLoop::default(),
             reads: Batcher::default(),
-            statistics: Statistics::default(),
-            commits: Clock::default(),
+            statistics: StatisticsCache::default(),
+            commit_ids: Clock::default(),
         })
     }
 
@@ -152,30 +152,32 @@ impl RemoteNode {
     }
 
     /// Sends a request that belongs to no branch.
-    async fn ask<T: DeserializeOwned>(&self, question: Question<'_>) -> Result<T> {
+    async fn call<T: DeserializeOwned>(&self, request: SiteRequest<'_>) -> Result<T> {
         self.peer.check()?;
-        self.line()?.ask(Request::Beside(question)).await?.outcome
+        self.shared_stream()?.call(Request::Site(request)).await?.outcome
     }
 
-    fn line(&self) -> Result<Arc<Line>> {
-        let beside = self.beside.get();
-        let mut common = beside.lock();
-        match &*common {
-            Some((begun, line)) if begun.elapsed() < RENEWED && line.goes_on() => Ok(line.clone()),
+    fn shared_stream(&self) -> Result<Arc<BranchStream>> {
+        let slot = self.shared_streams.get();
+        let mut shared = slot.lock();
+        match &*shared {
+            Some((created, stream)) if created.elapsed() < SHARED_STREAM_LIFETIME && stream.is_usable() => {
+                Ok(stream.clone())
+            }
             _ => {
-                let line = Line::new(self.peer.clone(), wire::BESIDE, BranchOptions::default())?;
-                *common = Some((Instant::now(), line.clone()));
-                Ok(line)
+                let stream = BranchStream::new(self.peer.clone(), wire::NO_BRANCH, BranchOptions::default())?;
+                *shared = Some((Instant::now(), stream.clone()));
+                Ok(stream)
             }
         }
     }
 
     /// Records whether the node has a table's definition, based on the outcome of a request.
-    fn heard_of<T>(&self, table: &Known, outcome: &Result<T>) {
+    fn update_definition_state<T>(&self, table: &NumberedDefinition, outcome: &Result<T>) {
         match outcome {
             // The node may have restarted or failed to parse the request, so send all definitions again.
             Err(error) if matches!(error.kind(), ErrorKind::SiteUnavailable | ErrorKind::ProtocolViolation) => {
-                self.peer.numbers.forget()
+                self.peer.numbers.mark_all_unsent()
             }
             _ => table.mark_sent(),
         }
@@ -184,28 +186,31 @@ impl RemoteNode {
     /// Queries the outcome of a commit whose response was lost. Only the process that received the commit can report
     /// it.
     async fn outcome(&self, run: Option<u64>, commit: u64) -> Outcome {
-        let Some(run) = run else { return Outcome::Forgotten };
-        let asking = async {
+        let Some(run) = run else { return Outcome::Unknown };
+        let polling = async {
             loop {
-                match self.ask(Question::Outcome { run, commit }).await {
+                match self.call(SiteRequest::Outcome { run, commit }).await {
                     Ok(outcome) => return outcome,
-                    Err(error) if error.kind() == ErrorKind::SiteUnavailable => tokio::time::sleep(RETRY).await,
-                    Err(_) => return Outcome::Forgotten,
+                    Err(error) if error.kind() == ErrorKind::SiteUnavailable => {
+                        tokio::time::sleep(OUTCOME_RETRY_INTERVAL).await
+                    }
+                    Err(_) => return Outcome::Unknown,
                 }
             }
         };
-        tokio::time::timeout(self.peer.pace.patience, asking).await.unwrap_or(Outcome::Forgotten)
+        tokio::time::timeout(self.peer.timing.outcome_timeout, polling).await.unwrap_or(Outcome::Unknown)
     }
 
-    async fn read(&self, reads: Vec<Read>) -> Vec<Result<Option<Row>>> {
-        let wanted = |Read { at, table, key, columns }| (table, Wanted { at, key: Cow::Owned(key), columns });
-        let (tables, wanted): (Vec<Arc<Known>>, Vec<Wanted<'_>>) = reads.into_iter().map(wanted).unzip();
-        let mut rows = match self.ask::<Vec<Result<Option<Row>>>>(Question::Read(wanted)).await {
+    async fn read(&self, reads: Vec<PointRead>) -> Vec<Result<Option<Row>>> {
+        let wanted = |PointRead { at, table, key, columns }| (table, RowRequest { at, key: Cow::Owned(key), columns });
+        let (tables, wanted): (Vec<Arc<NumberedDefinition>>, Vec<RowRequest<'_>>) =
+            reads.into_iter().map(wanted).unzip();
+        let mut rows = match self.call::<Vec<Result<Option<Row>>>>(SiteRequest::Read(wanted)).await {
             Ok(rows) => rows,
             Err(error) => vec![Err(error); tables.len()],
         };
-        tables.iter().zip(&rows).for_each(|(table, row)| self.heard_of(table, row));
-        rows.resize_with(tables.len(), || Err(wire::damaged(&"response has too few rows")));
+        tables.iter().zip(&rows).for_each(|(table, row)| self.update_definition_state(table, row));
+        rows.resize_with(tables.len(), || Err(wire::malformed_message(&"response has too few rows")));
         rows
     }
 }
@@ -249,39 +254,40 @@ impl Site for RemoteSite {
     }
 
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
-        self.node.peer.met().await?;
-        let line = Line::new(self.node.peer.clone(), self.id, options)?;
-        Ok(Arc::new(RemoteBranch::new(self.node.clone(), line, &options)))
+        self.node.peer.check_ready().await?;
+        let stream = BranchStream::new(self.node.peer.clone(), self.id, options)?;
+        Ok(Arc::new(RemoteBranch::new(self.node.clone(), stream, &options)))
     }
 
-    fn answers_queries(&self) -> bool {
+    fn supports_query_pushdown(&self) -> bool {
         true
     }
 
     /// Returns the query as SQL for display only. The node runs the same executor and receives the query itself.
     fn statement(&self, query: &SiteQuery) -> Result<String> {
-        in_words(query)
+        display_query(query)
     }
 
-    fn updates_rows(&self) -> bool {
+    fn supports_update_row(&self) -> bool {
         true
     }
 
     async fn read(&self, at: &Replica, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
         let peer = &self.node.peer;
-        peer.met().await?;
-        let table = peer.numbers.of(&at.table);
-        let read = Read { at: table.at(at, peer), table, key: key.to_vec(), columns: Columns::new(wanted) };
-        self.node.reads.ask(read, |reads| self.node.read(reads)).await
+        peer.check_ready().await?;
+        let table = peer.numbers.get_or_assign(&at.table);
+        let read =
+            PointRead { at: table.replica_ref(at, peer), table, key: key.to_vec(), columns: ColumnMask::new(wanted) };
+        self.node.reads.submit(read, |reads| self.node.read(reads)).await
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
-        let known = self.node.statistics.of(fragment, |runtime| {
+        let known = self.node.statistics.get_or_refresh(fragment, |runtime| {
             let (node, site) = (self.node.clone(), self.id);
             runtime.spawn(async move {
                 // Ignore errors. A later call retries.
-                if let Ok(found) = node.ask::<FragmentStatistics>(Question::Statistics(site, fragment)).await {
-                    node.statistics.learn(fragment, found.rows, found.bytes);
+                if let Ok(found) = node.call::<FragmentStatistics>(SiteRequest::Statistics(site, fragment)).await {
+                    node.statistics.update(fragment, found.rows, found.bytes);
                 }
             });
         });
@@ -290,8 +296,8 @@ impl Site for RemoteSite {
     }
 
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
-        self.node.ask::<()>(Question::Purge(self.id, fragment)).await?;
-        self.node.statistics.forget(fragment);
+        self.node.call::<()>(SiteRequest::Purge(self.id, fragment)).await?;
+        self.node.statistics.remove(fragment);
         Ok(())
     }
 
@@ -300,19 +306,19 @@ impl Site for RemoteSite {
     }
 
     async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
-        self.node.ask(Question::Prepared(self.id)).await
+        self.node.call(SiteRequest::Prepared(self.id)).await
     }
 
-    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<Finished> {
-        self.node.ask(Question::Finish(self.id, Cow::Borrowed(name), commit)).await
+    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
+        self.node.call(SiteRequest::Finish(self.id, Cow::Borrowed(name), commit)).await
     }
 
     /// Sends the node the current set of ended incarnations. A node that is down receives it before it is used again.
-    async fn refuse(&self, _: Lost) -> Result<()> {
+    async fn fence_incarnations(&self, _: FenceTarget) -> Result<()> {
         self.node.peer.check()?;
         let peer = self.node.peer.clone();
         // Use a separate task, so that an unresponsive node is marked as down even if the caller is cancelled.
-        let _ = tokio::spawn(async move { peer.look_after().await }).await;
+        let _ = tokio::spawn(async move { peer.probe_and_update().await }).await;
         self.node.peer.check()
     }
 }

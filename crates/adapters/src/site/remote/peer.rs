@@ -4,14 +4,14 @@
 //! until a background task reaches the node again. That task also probes the node periodically and closes its streams
 //! if it does not respond. This bounds the wait for a hung node without a timeout on each call.
 
-use super::definitions::Numbers;
-use super::line::Line;
-use super::runs::Runs;
-use super::wire::{self, Sender};
+use super::branch_stream::BranchStream;
+use super::definitions::DefinitionNumbers;
+use super::incarnations::Incarnations;
+use super::wire::{self, SenderHeader};
 use crate::site::clock::Clock;
-use crate::site::rollbacks::Rollbacks;
+use crate::site::rollbacks::PendingRollbacks;
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_ports::transport::{Conversation, Failure, Service, Transport};
+use atoll_ports::transport::{RpcError, RpcStream, Service, Transport};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::fmt;
@@ -22,49 +22,49 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 /// The probe interval while a node is down.
-const RETRY: Duration = Duration::from_millis(100);
+const DOWN_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The timeout of a probe. A partitioned node never responds, and transactions that wait for it block others.
-const ANSWER: Duration = Duration::from_millis(1500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The timing of requests that monitor a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Pace {
+pub struct ProbeTiming {
     /// The probe interval while the node is up.
-    pub every: Duration,
+    pub probe_interval: Duration,
     /// How long to keep querying the outcome of a commit whose response was lost.
-    pub patience: Duration,
+    pub outcome_timeout: Duration,
 }
 
-impl Default for Pace {
+impl Default for ProbeTiming {
     fn default() -> Self {
-        Pace { every: Duration::from_secs(1), patience: Duration::from_secs(10) }
+        ProbeTiming { probe_interval: Duration::from_secs(1), outcome_timeout: Duration::from_secs(10) }
     }
 }
 
 /// Returns the node's current address, if it is known.
-pub(super) type Address = Box<dyn Fn() -> Option<String> + Send + Sync>;
+pub(super) type AddressFn = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
 /// Returns true if the node's absence is expected, because either it or this node has left the cluster.
-pub(super) type Farewell = Box<dyn Fn() -> bool + Send + Sync>;
+pub(super) type PeerLeftFn = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// The state of another node that all streams to it share.
 pub(super) struct Peer {
     transport: Arc<dyn Transport>,
     /// The service that handles the requests on that node.
     service: Service,
-    address: Address,
-    has_left: Farewell,
+    address: AddressFn,
+    has_left: PeerLeftFn,
     /// The identity sent with every request.
-    pub(super) sender: Sender,
-    pub(super) pace: Pace,
+    pub(super) sender: SenderHeader,
+    pub(super) timing: ProbeTiming,
     /// The known node incarnations, which each probe sends to the peer.
-    runs: watch::Receiver<Runs>,
-    pub(super) numbers: Numbers,
+    incarnations: watch::Receiver<Incarnations>,
+    pub(super) numbers: DefinitionNumbers,
     pub(super) clock: Clock,
-    pub(super) rollbacks: Rollbacks,
+    pub(super) rollbacks: PendingRollbacks,
     /// The id of the peer's process, as last reported.
-    run: AtomicU64,
+    process_id: AtomicU64,
     /// The peer's protocol version, or 0 before the first probe has completed.
     version: watch::Sender<u16>,
     /// The round-trip time of the last probe in microseconds, or 0 if there was none.
@@ -73,42 +73,42 @@ pub(super) struct Peer {
     /// The error, while the node is down.
     down: Mutex<Option<Error>>,
     /// Signalled to request an immediate probe.
-    doubt: Arc<Notify>,
+    probe_requested: Arc<Notify>,
     /// The streams that may be open. Dropped ones are removed when the vector is full.
-    lines: Mutex<Vec<Weak<Line>>>,
+    streams: Mutex<Vec<Weak<BranchStream>>>,
 }
 
 impl Peer {
     pub(super) fn new(
         transport: Arc<dyn Transport>,
         service: Service,
-        address: Address,
-        has_left: Farewell,
-        sender: Sender,
-        pace: Pace,
-        runs: watch::Receiver<Runs>,
+        address: AddressFn,
+        has_left: PeerLeftFn,
+        sender: SenderHeader,
+        timing: ProbeTiming,
+        incarnations: watch::Receiver<Incarnations>,
     ) -> Arc<Peer> {
-        let doubt = Arc::new(Notify::new());
+        let probe_requested = Arc::new(Notify::new());
         let peer = Arc::new(Peer {
             transport,
             service,
             address,
             has_left,
             sender,
-            pace,
-            runs: runs.clone(),
-            numbers: Numbers::default(),
+            timing,
+            incarnations: incarnations.clone(),
+            numbers: DefinitionNumbers::default(),
             clock: Clock::default(),
-            run: AtomicU64::default(),
+            process_id: AtomicU64::default(),
             version: watch::Sender::default(),
             round_trip: AtomicU64::new(0),
             is_down: AtomicBool::new(false),
             down: Mutex::default(),
-            doubt: doubt.clone(),
-            lines: Mutex::default(),
-            rollbacks: Rollbacks::default(),
+            probe_requested: probe_requested.clone(),
+            streams: Mutex::default(),
+            rollbacks: PendingRollbacks::default(),
         });
-        tokio::spawn(attend(Arc::downgrade(&peer), doubt, runs));
+        tokio::spawn(monitor(Arc::downgrade(&peer), probe_requested, incarnations));
         peer
     }
 
@@ -138,8 +138,8 @@ impl Peer {
     }
 
     /// Like [`Peer::check`], but first waits for the initial probe, which determines the protocol version.
-    pub(super) async fn met(&self) -> Result<()> {
-        if self.understands() == 0 {
+    pub(super) async fn check_ready(&self) -> Result<()> {
+        if self.protocol_version() == 0 {
             // This cannot fail, because `self` owns the sender.
             let _ = self.version.subscribe().wait_for(|version| *version != 0).await;
         }
@@ -147,7 +147,7 @@ impl Peer {
     }
 
     /// Returns the newest protocol version that the node supports.
-    pub(super) fn understands(&self) -> u16 {
+    pub(super) fn protocol_version(&self) -> u16 {
         *self.version.borrow()
     }
 
@@ -155,41 +155,41 @@ impl Peer {
     ///
     /// # Errors
     /// `SiteUnavailable` if the stream could not be opened. The node has then received nothing.
-    pub(super) async fn converse(&self, opening: Bytes) -> Result<Conversation> {
+    pub(super) async fn open_stream(&self, opening: Bytes) -> Result<RpcStream> {
         self.check()?;
-        let begun = self.transport.converse(&self.address()?, self.service, opening).await;
-        begun.map_err(|failure| self.found(failure.error()))
+        let opened = self.transport.open_stream(&self.address()?, self.service, opening).await;
+        opened.map_err(|failure| self.mark_down(failure.error()))
     }
 
     /// Requests an immediate probe.
-    pub(super) fn look(&self) {
-        self.doubt.notify_one();
+    pub(super) fn request_probe(&self) {
+        self.probe_requested.notify_one();
     }
 
     /// Returns a `SiteUnavailable` error for this node.
-    pub(super) fn unavailable(&self, why: impl fmt::Display) -> Error {
+    pub(super) fn unavailable(&self, reason: impl fmt::Display) -> Error {
         let name = (self.address)().unwrap_or_else(|| "an unknown address".to_owned());
-        Error::new(ErrorKind::SiteUnavailable, format!("node at {name} is unavailable: {why}"))
+        Error::new(ErrorKind::SiteUnavailable, format!("node at {name} is unavailable: {reason}"))
     }
 
     /// Records the id of the node's process, and resets cached state if it has changed.
-    pub(super) fn greeted(&self, run: u64) {
-        if self.run.swap(run, Ordering::Relaxed) != run {
-            self.numbers.forget();
+    pub(super) fn record_process_id(&self, process_id: u64) {
+        if self.process_id.swap(process_id, Ordering::Relaxed) != process_id {
+            self.numbers.mark_all_unsent();
             // The new process may have a different protocol version.
-            self.look();
+            self.request_probe();
         }
     }
 
     /// Registers a stream to be closed if the node is found to be down.
-    pub(super) fn watch(&self, line: &Arc<Line>) {
-        let mut lines = self.lines.lock();
-        if lines.len() == lines.capacity() {
-            lines.retain(|line| line.strong_count() > 0);
-            let open = lines.len();
-            lines.reserve(open + 16);
+    pub(super) fn register_stream(&self, stream: &Arc<BranchStream>) {
+        let mut streams = self.streams.lock();
+        if streams.len() == streams.capacity() {
+            streams.retain(|stream| stream.strong_count() > 0);
+            let open = streams.len();
+            streams.reserve(open + 16);
         }
-        lines.push(Arc::downgrade(line));
+        streams.push(Arc::downgrade(stream));
     }
 
     fn address(&self) -> Result<String> {
@@ -197,7 +197,7 @@ impl Peer {
     }
 
     /// Marks the node as down.
-    fn found(&self, error: Error) -> Error {
+    fn mark_down(&self, error: Error) -> Error {
         let mut down = self.down.lock();
         if down.is_none() {
             if (self.has_left)() {
@@ -205,7 +205,7 @@ impl Peer {
             } else {
                 tracing::warn!(%error, "sites of a node are unavailable");
             }
-            self.look();
+            self.request_probe();
         }
         // The cause may have changed, so report the latest error.
         *down = Some(error.clone());
@@ -214,31 +214,31 @@ impl Peer {
     }
 
     /// Probes the node. The probe also carries the epoch and the incarnations whose requests the node must reject.
-    async fn ask(&self) -> Result<()> {
-        let mut question = vec![];
-        wire::write(&self.sender, &mut question)?;
-        wire::write(&*self.runs.borrow(), &mut question)?;
-        let (address, patience) = (self.address()?, self.pace.patience.min(ANSWER));
+    async fn probe(&self) -> Result<()> {
+        let mut request = vec![];
+        wire::write(&self.sender, &mut request)?;
+        wire::write(&*self.incarnations.borrow(), &mut request)?;
+        let (address, timeout) = (self.address()?, self.timing.outcome_timeout.min(PROBE_TIMEOUT));
         let began = Instant::now();
-        let asked = self.transport.ask(&address, self.service, question.into(), patience).await;
-        let answer = asked.map_err(Failure::error)?;
+        let outcome = self.transport.call(&address, self.service, request.into(), timeout).await;
+        let response = outcome.map_err(RpcError::error)?;
         let micros = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.round_trip.store(micros.max(1), Ordering::Relaxed);
-        let mut answer = &answer[..];
-        let run = wire::read(&mut answer)?;
+        let mut response = &response[..];
+        let process_id = wire::read(&mut response)?;
         // Nodes with the first protocol version do not send a version.
-        self.understood(if answer.is_empty() { wire::FIRST } else { wire::read(&mut answer)? });
-        self.greeted(run);
+        self.set_protocol_version(if response.is_empty() { wire::MIN_VERSION } else { wire::read(&mut response)? });
+        self.record_process_id(process_id);
         Ok(())
     }
 
-    fn understood(&self, version: u16) {
+    fn set_protocol_version(&self, version: u16) {
         self.version.send_if_modified(|known| std::mem::replace(known, version) != version);
     }
 
     /// Probes the node and marks it as up or down.
-    pub(super) async fn look_after(&self) {
-        match self.ask().await {
+    pub(super) async fn probe_and_update(&self) {
+        match self.probe().await {
             Ok(()) => {
                 let mut down = self.down.lock();
                 if down.take().is_some() {
@@ -247,32 +247,32 @@ impl Peer {
                 self.is_down.store(false, Ordering::Relaxed);
             }
             Err(error) => {
-                self.found(error.clone());
-                if self.understands() == 0 {
+                self.mark_down(error.clone());
+                if self.protocol_version() == 0 {
                     // Wake the callers that wait for the version, so that they get the error. No request is sent until
                     // a probe returns the real version.
-                    self.understood(wire::FIRST);
+                    self.set_protocol_version(wire::MIN_VERSION);
                 }
-                let lines = std::mem::take(&mut *self.lines.lock());
-                lines.iter().filter_map(Weak::upgrade).for_each(|line| line.close(error.clone()));
+                let streams = std::mem::take(&mut *self.streams.lock());
+                streams.iter().filter_map(Weak::upgrade).for_each(|stream| stream.close(error.clone()));
             }
         }
     }
 }
 
 /// Probes a node periodically for as long as it is in use.
-async fn attend(peer: Weak<Peer>, doubt: Arc<Notify>, mut runs: watch::Receiver<Runs>) {
+async fn monitor(peer: Weak<Peer>, probe_requested: Arc<Notify>, mut incarnations: watch::Receiver<Incarnations>) {
     loop {
-        runs.mark_unchanged();
+        incarnations.mark_unchanged();
         let pause = {
             let Some(peer) = peer.upgrade() else { return };
-            peer.look_after().await;
-            if peer.is_down() { RETRY } else { peer.pace.every }
+            peer.probe_and_update().await;
+            if peer.is_down() { DOWN_PROBE_INTERVAL } else { peer.timing.probe_interval }
         };
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
-            () = doubt.notified() => {}
-            Ok(()) = runs.changed() => {}
+            () = probe_requested.notified() => {}
+            Ok(()) = incarnations.changed() => {}
         }
     }
 }

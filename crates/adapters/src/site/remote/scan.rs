@@ -1,7 +1,7 @@
 //! The client side of a scan or query. Batches arrive as an Arrow IPC stream, with credit-based flow control.
 
-use super::definitions::Known;
-use super::line::Line;
+use super::branch_stream::BranchStream;
+use super::definitions::NumberedDefinition;
 use super::wire::{self, Command, Part, WINDOW};
 use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
@@ -13,21 +13,21 @@ use std::sync::Arc;
 
 /// A running scan. Dropping it cancels it on the server.
 pub(super) struct Scan {
-    line: Arc<Line>,
+    branch_stream: Arc<BranchStream>,
     /// The request's number.
     number: u64,
     /// The table definitions that the request uses.
-    tables: Vec<Arc<Known>>,
+    tables: Vec<Arc<NumberedDefinition>>,
     decoder: StreamDecoder,
     /// The number of batches consumed since credit was last sent to the server.
-    used: u32,
-    is_over: bool,
+    consumed: u32,
+    is_finished: bool,
 }
 
 impl Scan {
     /// Creates the scan for a request that is queued on the stream.
-    pub(super) fn new(line: Arc<Line>, number: u64, tables: Vec<Arc<Known>>) -> Self {
-        Scan { line, number, tables, decoder: StreamDecoder::new(), used: 0, is_over: false }
+    pub(super) fn new(branch_stream: Arc<BranchStream>, number: u64, tables: Vec<Arc<NumberedDefinition>>) -> Self {
+        Scan { branch_stream, number, tables, decoder: StreamDecoder::new(), consumed: 0, is_finished: false }
     }
 
     pub(super) fn stream(self) -> BatchStream {
@@ -35,28 +35,28 @@ impl Scan {
     }
 
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
-        if self.used >= WINDOW / 2 {
-            self.line.say(&Command::More(self.number, self.used));
-            self.used = 0;
+        if self.consumed >= WINDOW / 2 {
+            self.branch_stream.send_command(&Command::Credit(self.number, self.consumed));
+            self.consumed = 0;
         }
-        let answer = self.line.answer(self.number).await?;
-        let mut rest = &answer[..];
+        let response = self.branch_stream.next_response(self.number).await?;
+        let mut rest = &response[..];
         let part: Result<Part> = wire::read(&mut rest)?;
-        self.is_over = !matches!(part, Ok(Part::Batch));
+        self.is_finished = !matches!(part, Ok(Part::Batch));
         let part = part?;
         self.tables.iter().for_each(|table| table.mark_sent());
         if part == Part::End {
             return Ok(None);
         }
-        self.used += 1;
-        let mut portion = Buffer::from(answer.slice(answer.len() - rest.len()..));
-        let batch = self.decoder.decode(&mut portion).map_err(|e| wire::damaged(&e))?;
-        batch.map(Some).ok_or_else(|| wire::damaged(&"truncated batch"))
+        self.consumed += 1;
+        let mut buffer = Buffer::from(response.slice(response.len() - rest.len()..));
+        let batch = self.decoder.decode(&mut buffer).map_err(|e| wire::malformed_message(&e))?;
+        batch.map(Some).ok_or_else(|| wire::malformed_message(&"truncated batch"))
     }
 }
 
 impl Drop for Scan {
     fn drop(&mut self) {
-        self.line.leave(self.number, self.is_over);
+        self.branch_stream.release_request(self.number, self.is_finished);
     }
 }

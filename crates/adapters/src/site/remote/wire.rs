@@ -1,15 +1,15 @@
 //! The protocol for accessing another node's sites.
 //!
-//! An RPC stream carries one branch of a transaction. The client's first frame is an [`Opening`], and all others are
+//! An RPC stream carries one branch of a transaction. The client's first frame is an [`StreamHeader`], and all others are
 //! [`Command`]s, which the server starts in order. Each request has a number. Responses are sent as they become ready,
-//! and consist of that number (`u64`), the branch's [`Standing`], and the result type that the request documents. An
-//! unsolicited message from the server has the number 0 and is a [`Note`]. Everything is encoded with `postcard`, so
+//! and consist of that number (`u64`), the branch's [`BranchStatus`], and the result type that the request documents. An
+//! unsolicited message from the server has the number 0 and is a [`Notification`]. Everything is encoded with `postcard`, so
 //! the order of enum variants is part of the format.
 //!
 //! Nodes of different versions must interoperate during a rolling upgrade. The types here, and those that they contain,
 //! must therefore never change. Add new variants at the end of an enum, or new data after the end of a message, where
 //! earlier versions ignore it. Each addition increments [`VERSION`], and a node is sent only what its
-//! [version](super::peer::Peer::understands) supports. Table definitions may gain fields; see [`Definition`].
+//! [version](super::peer::Peer::protocol_version) supports. Table definitions may gain fields; see [`Definition`].
 //!
 //! Invariant: a table definition is sent to a node once and is referred to by its number afterwards.
 
@@ -22,38 +22,38 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// The current protocol version. [`FIRST`] is the oldest supported one.
+/// The current protocol version. [`MIN_VERSION`] is the oldest supported one.
 pub(super) const VERSION: u16 = 5;
-pub(super) const FIRST: u16 = 2;
+pub(super) const MIN_VERSION: u16 = 2;
 
 /// The flow control window: the number of a scan's batches that may be sent but not yet consumed.
 pub(super) const WINDOW: u32 = 4;
 
 /// The request number of unsolicited messages from the server.
-pub(super) const NOTE: u64 = 0;
+pub(super) const NOTIFICATION_NUMBER: u64 = 0;
 
 /// The header that precedes every probe and stream, so that any version can read it.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Sender {
+pub(super) struct SenderHeader {
     /// The oldest protocol version that can read the start of the message.
     pub(super) version: u16,
     /// The coordinator's epoch.
     pub(super) epoch: u64,
     /// The sender's incarnation number. Its requests are rejected once that incarnation has ended.
-    pub(super) run: u32,
+    pub(super) incarnation: u32,
 }
 
-impl Sender {
+impl SenderHeader {
     /// Checks that the sender's protocol version is supported.
     ///
     /// # Errors
     /// `NotSupported` if it is not.
     pub(super) fn check(self) -> Result<()> {
-        if (FIRST..=VERSION).contains(&self.version) {
+        if (MIN_VERSION..=VERSION).contains(&self.version) {
             return Ok(());
         }
         let message = format!(
-            "unsupported site protocol version {}: this node supports versions {FIRST} to {VERSION}",
+            "unsupported site protocol version {}: this node supports versions {MIN_VERSION} to {VERSION}",
             self.version
         );
         Err(Error::unsupported(message).hint("Upgrade the node that has the older version."))
@@ -61,12 +61,12 @@ impl Sender {
 }
 
 /// The site id of a shared stream, which has no branch.
-pub(super) const BESIDE: SiteId = SiteId(0);
+pub(super) const NO_BRANCH: SiteId = SiteId(0);
 
-/// The start of a stream, after its [`Sender`].
+/// The start of a stream, after its [`SenderHeader`].
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Opening {
-    /// One of the participant's sites, or [`BESIDE`].
+pub(super) struct StreamHeader {
+    /// One of the participant's sites, or [`NO_BRANCH`].
     pub(super) site: SiteId,
     /// The options of the branch.
     pub(super) options: BranchOptions,
@@ -84,9 +84,9 @@ pub(super) enum Command<'a> {
     /// Cancels a request. The server need not execute it.
     Cancel(u64),
     /// Grants a scan credit for the given number of consumed batches.
-    More(u64, u32),
+    Credit(u64, u32),
     /// A request and its number.
-    Ask(u64, Request<'a>),
+    Request(u64, Request<'a>),
 }
 
 /// A request on a stream. Each variant documents the `Ok` type of its response.
@@ -95,55 +95,55 @@ pub(super) enum Request<'a> {
     /// `()`
     TakeSnapshot,
     /// `Option<Row>`
-    Get(At, Cow<'a, [Value]>),
+    Get(ReplicaRef, Cow<'a, [Value]>),
     /// A sequence of [`Part`]s. Each [`Part::Batch`] is followed by a piece of an Arrow IPC stream.
-    Scan(At, ScanRequest),
+    Scan(ReplicaRef, ScanRequest),
     /// `Vec<LockedRow>`
-    Lock(At, Cow<'a, [Vec<Value>]>, LockMode, LockWait),
+    Lock(ReplicaRef, Cow<'a, [Vec<Value>]>, LockMode, LockWait),
     /// `Option<Row>`
-    FindUnique(At, Option<IndexId>, Cow<'a, [Value]>, LockMode),
+    FindUnique(ReplicaRef, Option<IndexId>, Cow<'a, [Value]>, LockMode),
     /// `()`
-    Apply(At, Cow<'a, [RowChange]>),
+    Apply(ReplicaRef, Cow<'a, [RowChange]>),
     /// `bool`
-    UpdateRow(At, Cow<'a, [Value]>, Cow<'a, [(usize, SiteExpr)]>),
+    UpdateRow(ReplicaRef, Cow<'a, [Value]>, Cow<'a, [(usize, SiteExpr)]>),
     /// `()`
-    BuildIndex(At, IndexId),
+    BuildIndex(ReplicaRef, IndexId),
     /// `()`
-    Define(At, Definition),
-    /// `Belonging`
-    Misplaced(At),
+    Define(ReplicaRef, Definition),
+    /// `PlacementCheck`
+    Misplaced(ReplicaRef),
     /// `Digest`
-    Digest(At, Cow<'a, KeyRange>),
+    Digest(ReplicaRef, Cow<'a, KeyRange>),
     /// `Vec<Drift>`
-    Drift(At),
+    Drift(ReplicaRef),
     /// `()`
-    Clear(At),
-    /// `Timestamp`. The number identifies the commit for a later [`Question::Outcome`].
+    Clear(ReplicaRef),
+    /// `Timestamp`. The number identifies the commit for a later [`SiteRequest::Outcome`].
     Commit(u64),
     /// `()`
     Prepare(Cow<'a, PreparedName>),
-    /// The response that the [`Question`] documents.
-    Beside(Question<'a>),
+    /// The response that the [`SiteRequest`] documents.
+    Site(SiteRequest<'a>),
     /// The same response as for [`Request::Scan`], but with batches of any size.
-    Query(Box<SiteQuery<At>>),
+    Query(Box<SiteQuery<ReplicaRef>>),
     /// `Option<u64>`. Since version 4.
-    Version(At),
+    Version(ReplicaRef),
     /// `()`. Since version 5.
-    ApplyOnce(At, Cow<'a, [RowChange]>, Cow<'a, str>),
+    ApplyOnce(ReplicaRef, Cow<'a, [RowChange]>, Cow<'a, str>),
 }
 
 /// A request that belongs to no branch. Each variant documents the `Ok` type of its response.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Question<'a> {
+pub(super) enum SiteRequest<'a> {
     /// `Vec<Result<Option<Row>>>`: committed rows, all in one snapshot.
-    Read(Vec<Wanted<'a>>),
+    Read(Vec<RowRequest<'a>>),
     /// `FragmentStatistics`
     Statistics(SiteId, FragmentId),
     /// `()`
     Purge(SiteId, FragmentId),
     /// `Vec<PreparedBranch>`
     Prepared(SiteId),
-    /// `Finished`
+    /// `FinishOutcome`
     Finish(SiteId, Cow<'a, PreparedName>, bool),
     /// The [`Outcome`] of a commit that was sent to the given server process.
     Outcome { run: u64, commit: u64 },
@@ -151,20 +151,20 @@ pub(super) enum Question<'a> {
 
 /// A request to read one committed row.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Wanted<'a> {
-    pub(super) at: At,
+pub(super) struct RowRequest<'a> {
+    pub(super) at: ReplicaRef,
     pub(super) key: Cow<'a, [Value]>,
     /// The required columns. The others may be returned as NULL.
-    pub(super) columns: Columns,
+    pub(super) columns: ColumnMask,
 }
 
 /// A set of column positions, with one bit for each of the first 63 and one bit for all others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Columns(u64);
+pub(super) struct ColumnMask(u64);
 
-impl Columns {
+impl ColumnMask {
     pub(super) fn new(positions: &[usize]) -> Self {
-        Columns(positions.iter().fold(0, |bits, position| bits | 1 << (*position).min(63)))
+        ColumnMask(positions.iter().fold(0, |bits, position| bits | 1 << (*position).min(63)))
     }
 
     pub(super) fn has(self, position: usize) -> bool {
@@ -174,7 +174,7 @@ impl Columns {
 
 /// A reference to one replica of a fragment.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct At {
+pub(super) struct ReplicaRef {
     pub(super) site: SiteId,
     pub(super) fragment: FragmentId,
     /// The number of the table's definition.
@@ -233,7 +233,7 @@ pub(super) enum Part {
 
 /// The state of a branch, reported with each response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Standing {
+pub(super) struct BranchStatus {
     /// The value of [`atoll_ports::site::Branch::has_writes`].
     pub(super) writes: bool,
     /// The value of [`atoll_ports::site::Branch::has_locks`].
@@ -244,16 +244,16 @@ pub(super) struct Standing {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Outcome {
     /// The commit succeeded or failed with this result.
-    Ended(Result<atoll_model::Timestamp>),
+    Completed(Result<atoll_model::Timestamp>),
     /// The commit has not arrived, and will be rejected if it does.
-    Never,
+    NotReceived,
     /// The outcome is no longer recorded.
-    Forgotten,
+    Unknown,
 }
 
 /// An unsolicited message from the server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Note {
+pub(super) enum Notification {
     /// Sent first, when the branch starts.
     Greeting(Greeting),
     /// The lock owners that the branch is waiting for.
@@ -264,7 +264,7 @@ pub(super) enum Note {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Greeting {
     /// A random id generated at process start. The server's in-memory state is valid only while this id is unchanged.
-    pub(super) run: u64,
+    pub(super) process_id: u64,
     /// The id of the branch as a lock owner at the participant.
     pub(super) owner: u64,
 }
@@ -278,14 +278,14 @@ pub(super) fn write(value: &impl Serialize, out: &mut Vec<u8>) -> Result<()> {
 
 /// Decodes a value and advances `bytes` past it.
 pub(super) fn read<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T> {
-    let (value, rest) = postcard::take_from_bytes(bytes).map_err(|e| damaged(&e))?;
+    let (value, rest) = postcard::take_from_bytes(bytes).map_err(|e| malformed_message(&e))?;
     *bytes = rest;
     Ok(value)
 }
 
 /// Returns the error for a malformed message.
-pub(super) fn damaged(why: &dyn std::fmt::Display) -> Error {
-    Error::new(ErrorKind::ProtocolViolation, format!("invalid message from another node: {why}"))
+pub(super) fn malformed_message(reason: &dyn std::fmt::Display) -> Error {
+    Error::new(ErrorKind::ProtocolViolation, format!("invalid message from another node: {reason}"))
 }
 
 #[cfg(test)]

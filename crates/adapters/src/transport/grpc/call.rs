@@ -16,23 +16,23 @@ const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// The kind of a call: unary or streaming.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Call {
-    Ask,
-    Converse,
+pub(super) enum CallKind {
+    Unary,
+    Streaming,
 }
 
-impl Call {
+impl CallKind {
     fn name(self) -> &'static str {
         match self {
-            Call::Ask => "ask",
-            Call::Converse => "converse",
+            CallKind::Unary => "ask",
+            CallKind::Streaming => "converse",
         }
     }
 
     /// Parses a request path into its service and kind of call.
-    pub fn of(path: &str) -> Option<(Service, Call)> {
+    pub fn from_path(path: &str) -> Option<(Service, CallKind)> {
         let (service, call) = path.strip_prefix("/atoll.")?.split_once('/')?;
-        let call = [Call::Ask, Call::Converse].into_iter().find(|one| one.name() == call)?;
+        let call = [CallKind::Unary, CallKind::Streaming].into_iter().find(|one| one.name() == call)?;
         Some((Service::by_name(service)?, call))
     }
 
@@ -64,7 +64,7 @@ impl Call {
 }
 
 /// Decodes the envelopes of a request body.
-pub(super) fn asked(body: Incoming) -> Streaming<Envelope> {
+pub(super) fn decode_request(body: Incoming) -> Streaming<Envelope> {
     Streaming::new_request(Codec::default(), body, None, Some(MAX_ENVELOPE))
 }
 
@@ -83,7 +83,7 @@ pub(super) fn response(codec: Codec, envelopes: impl Stream<Item = Envelope> + S
 }
 
 /// Decodes the envelopes of a response body.
-pub(super) fn answered(response: Response<Incoming>) -> Streaming<Envelope> {
+pub(super) fn decode_response(response: Response<Incoming>) -> Streaming<Envelope> {
     let status = response.status();
     Streaming::new_response(Codec::default(), response.into_body(), status, None, Some(MAX_ENVELOPE))
 }

@@ -1,15 +1,15 @@
 //! The client side. Each event loop has one connection to each address, opened on first use and reopened if it is lost.
 
 use super::Options;
-use super::call::{Call, answered};
+use super::call::{CallKind, decode_response};
 use super::connection::{Connection, connect};
-use super::conversation::{end, hear, reason, said, unheard};
 use super::envelope::Envelope;
-use super::identity::Own;
-use crate::nearby::Nearby;
+use super::identity::LocalIdentity;
+use super::streaming::{describe_receive_error, drain, error_chain, forward_incoming, outgoing_envelopes};
+use crate::per_event_loop::PerEventLoop;
 use atoll_macros::dyn_async;
 use atoll_model::ClusterId;
-use atoll_ports::transport::{Conversation, Failure, Service, Transport, bounded};
+use atoll_ports::transport::{RpcError, RpcStream, Service, Transport, check_message_size};
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt, Shared};
 use futures::{StreamExt, stream};
@@ -27,35 +27,40 @@ use tonic::Streaming;
 use tonic::body::Body;
 
 /// The shortest request timeout whose expiry causes the node's connections to be replaced.
-const PATIENCE: Duration = Duration::from_secs(1);
+const MIN_SUSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node's gRPC client for reaching other nodes.
-pub struct GrpcTransport(Arc<Ways>);
+pub struct GrpcTransport(Arc<ConnectionCache>);
 
-struct Ways {
+struct ConnectionCache {
     options: Options,
-    own: Own,
+    identity: LocalIdentity,
     /// The connections of each event loop, by address.
-    ways: Nearby<Mutex<HashMap<String, Way>>>,
+    connections: PerEventLoop<Mutex<HashMap<String, ConnectionSlot>>>,
     /// The tasks of all connections to each address, including connections that no longer accept new calls.
     tasks: Mutex<HashMap<String, Vec<AbortHandle>>>,
 }
 
 /// The state of a connection. A failed connection attempt is removed from the table.
-enum Way {
+enum ConnectionSlot {
     Open(Connection),
-    Making(Shared<BoxFuture<'static, Result<Connection, Failure>>>),
+    Connecting(Shared<BoxFuture<'static, Result<Connection, RpcError>>>),
 }
 
 impl GrpcTransport {
     /// Creates the client. Connections are opened on demand.
     pub fn new(options: Options) -> Self {
-        GrpcTransport(Arc::new(Ways { own: options.own(), options, ways: Nearby::default(), tasks: Mutex::default() }))
+        GrpcTransport(Arc::new(ConnectionCache {
+            identity: options.local_identity(),
+            options,
+            connections: PerEventLoop::default(),
+            tasks: Mutex::default(),
+        }))
     }
 
     /// Sets the node's cluster. Until then it may call only the service needed for joining, [`Service::Consensus`].
-    pub fn belongs_to(&self, cluster: ClusterId) {
-        self.0.own.belongs_to(cluster);
+    pub fn set_cluster(&self, cluster: ClusterId) {
+        self.0.identity.set_cluster(cluster);
     }
 }
 
@@ -67,58 +72,64 @@ impl fmt::Debug for GrpcTransport {
 
 #[dyn_async]
 impl Transport for GrpcTransport {
-    async fn ask(&self, address: &str, service: Service, question: Bytes, within: Duration) -> Result<Bytes, Failure> {
-        bounded(service, &question).map_err(Failure::Unreached)?;
+    async fn call(&self, address: &str, service: Service, payload: Bytes, within: Duration) -> Result<Bytes, RpcError> {
+        check_message_size(service, &payload).map_err(RpcError::Unreachable)?;
         let deadline = Instant::now() + within;
-        let late = || format!("no response within {within:?}");
+        let timeout_message = || format!("no response within {within:?}");
         let connection = timeout_at(deadline, self.0.connection(address));
-        let connection = connection.await.map_err(|_| Failure::unreached(address, late()))??;
-        let question = stream::once(ready(Envelope::Message(question)));
+        let connection = connection.await.map_err(|_| RpcError::unreachable(address, timeout_message()))??;
+        let payload = stream::once(ready(Envelope::Message(payload)));
         let codec = self.0.options.codec();
-        let request = Call::Ask.request(&connection.authority, service, self.0.own.header(), codec, question);
-        let answer = async {
+        let request = CallKind::Unary.request(&connection.authority, service, self.0.identity.header(), codec, payload);
+        let response = async {
             match self.0.send(address, connection, request).await?.message().await {
-                Ok(Some(Envelope::Message(answer))) => Ok(answer),
-                Ok(Some(Envelope::Error(error))) => Err(Failure::Answered(error)),
-                Ok(Some(Envelope::End) | None) => Err(Failure::lost(address, "connection was closed")),
-                Err(status) => Err(Failure::lost(address, unheard(&status, &format!("the node at {address}")))),
+                Ok(Some(Envelope::Message(response))) => Ok(response),
+                Ok(Some(Envelope::Error(error))) => Err(RpcError::Remote(error)),
+                Ok(Some(Envelope::End) | None) => Err(RpcError::no_response(address, "connection was closed")),
+                Err(status) => Err(RpcError::no_response(
+                    address,
+                    describe_receive_error(&status, &format!("the node at {address}")),
+                )),
             }
         };
-        timeout_at(deadline, answer).await.unwrap_or_else(|_| {
-            if within >= PATIENCE {
-                self.0.doubt(address);
+        timeout_at(deadline, response).await.unwrap_or_else(|_| {
+            if within >= MIN_SUSPECT_TIMEOUT {
+                self.0.evict_connections(address);
             }
-            Err(Failure::lost(address, late()))
+            Err(RpcError::no_response(address, timeout_message()))
         })
     }
 
-    async fn converse(&self, address: &str, service: Service, opening: Bytes) -> Result<Conversation, Failure> {
-        bounded(service, &opening).map_err(Failure::Unreached)?;
+    async fn open_stream(&self, address: &str, service: Service, opening: Bytes) -> Result<RpcStream, RpcError> {
+        check_message_size(service, &opening).map_err(RpcError::Unreachable)?;
         let connection = self.0.connection(address).await?;
-        let (here, carrier) = Conversation::pair();
-        let (listening, deaf) = oneshot::channel::<()>();
-        let (speaking, over) = oneshot::channel::<()>();
+        let (here, carrier) = RpcStream::pair();
+        let (receiving, receiver_closed) = oneshot::channel::<()>();
+        let (sending, send_closed) = oneshot::channel::<()>();
         let envelopes = stream::once(ready(Envelope::Message(opening)))
-            .chain(said(carrier.incoming))
+            .chain(outgoing_envelopes(carrier.incoming))
             // This yields nothing, but keeps the HTTP/2 stream open while the local side is receiving.
-            .chain(stream::once(deaf).filter_map(|_| ready(None)))
-            .take_until(over);
+            .chain(stream::once(receiver_closed).filter_map(|_| ready(None)))
+            .take_until(send_closed);
         let codec = self.0.options.codec();
-        let request = Call::Converse.request(&connection.authority, service, self.0.own.header(), codec, envelopes);
-        let (ways, address, to) = (self.0.clone(), address.to_owned(), carrier.outgoing);
+        let request =
+            CallKind::Streaming.request(&connection.authority, service, self.0.identity.header(), codec, envelopes);
+        let (connections, address, to) = (self.0.clone(), address.to_owned(), carrier.outgoing);
         tokio::spawn(async move {
-            let heard = match ways.send(&address, connection, request).await {
-                Ok(mut answers) => hear(&mut answers, &format!("the node at {address}"), &to).await.map(|()| answers),
+            let received = match connections.send(&address, connection, request).await {
+                Ok(mut responses) => {
+                    forward_incoming(&mut responses, &format!("the node at {address}"), &to).await.map(|()| responses)
+                }
                 Err(failure) => Err(failure.error()),
             };
-            match heard {
-                Ok(answers) => {
-                    drop((to, listening));
-                    end(answers).await;
-                    drop(speaking);
+            match received {
+                Ok(responses) => {
+                    drop((to, receiving));
+                    drain(responses).await;
+                    drop(sending);
                 }
                 Err(error) => {
-                    drop(speaking);
+                    drop(sending);
                     let _ = to.fail(error).await;
                 }
             }
@@ -126,51 +137,55 @@ impl Transport for GrpcTransport {
         Ok(here)
     }
 
-    fn give_up(&self, address: &str) {
+    fn fail_pending(&self, address: &str) {
         // The next caller finds the connections closed and replaces them.
         let tasks = self.0.tasks.lock().remove(address);
         tasks.into_iter().flatten().for_each(|task| task.abort());
     }
 }
 
-impl Ways {
+impl ConnectionCache {
     /// Returns the connection to an address, opening it if necessary. Concurrent callers share one attempt.
-    async fn connection(self: &Arc<Self>, address: &str) -> Result<Connection, Failure> {
-        let making = {
-            let ways = self.ways.get();
-            let mut ways = ways.lock();
-            match ways.get(address) {
-                Some(Way::Open(connection)) if !connection.requests.is_closed() => return Ok(connection.clone()),
-                Some(Way::Making(making)) if making.peek().is_none() => making.clone(),
+    async fn connection(self: &Arc<Self>, address: &str) -> Result<Connection, RpcError> {
+        let connecting = {
+            let connections = self.connections.get();
+            let mut connections = connections.lock();
+            match connections.get(address) {
+                Some(ConnectionSlot::Open(connection)) if !connection.requests.is_closed() => {
+                    return Ok(connection.clone());
+                }
+                Some(ConnectionSlot::Connecting(connecting)) if connecting.peek().is_none() => connecting.clone(),
                 _ => {
                     // Remove closed connections, because addresses change as nodes join and leave.
-                    ways.retain(|_, way| !matches!(way, Way::Open(connection) if connection.requests.is_closed()));
-                    let making = self.clone().make(address.to_owned()).boxed().shared();
-                    ways.insert(address.to_owned(), Way::Making(making.clone()));
-                    making
+                    connections.retain(
+                        |_, slot| !matches!(slot, ConnectionSlot::Open(connection) if connection.requests.is_closed()),
+                    );
+                    let connecting = self.clone().spawn_connect(address.to_owned()).boxed().shared();
+                    connections.insert(address.to_owned(), ConnectionSlot::Connecting(connecting.clone()));
+                    connecting
                 }
             }
         };
-        making.await
+        connecting.await
     }
 
     /// Stops using the existing connections to an unresponsive node, on all event loops, because they may be dead.
     /// Later calls open new ones.
-    fn doubt(&self, address: &str) {
-        for ways in self.ways.all() {
-            let mut ways = ways.lock();
-            if matches!(ways.get(address), Some(Way::Open(_))) {
-                ways.remove(address);
+    fn evict_connections(&self, address: &str) {
+        for connections in self.connections.all() {
+            let mut connections = connections.lock();
+            if matches!(connections.get(address), Some(ConnectionSlot::Open(_))) {
+                connections.remove(address);
             }
         }
     }
 
     /// Connects in a separate task, so that the attempt can complete even if every caller times out first.
-    async fn make(self: Arc<Self>, address: String) -> Result<Connection, Failure> {
+    async fn spawn_connect(self: Arc<Self>, address: String) -> Result<Connection, RpcError> {
         let to = address.clone();
-        let making = tokio::spawn(async move {
-            let made = connect(&address, &self.options).await;
-            if let Ok(connection) = &made {
+        let connecting = tokio::spawn(async move {
+            let outcome = connect(&address, &self.options).await;
+            if let Ok(connection) = &outcome {
                 let mut tasks = self.tasks.lock();
                 tasks.retain(|_, tasks| {
                     tasks.retain(|task| !task.is_finished());
@@ -178,15 +193,15 @@ impl Ways {
                 });
                 tasks.entry(address.clone()).or_default().push(connection.task.clone());
             }
-            let ways = self.ways.get();
-            let mut ways = ways.lock();
-            match &made {
-                Ok(connection) => drop(ways.insert(address, Way::Open(connection.clone()))),
-                Err(_) => drop(ways.remove(&address)),
+            let connections = self.connections.get();
+            let mut connections = connections.lock();
+            match &outcome {
+                Ok(connection) => drop(connections.insert(address, ConnectionSlot::Open(connection.clone()))),
+                Err(_) => drop(connections.remove(&address)),
             }
-            made
+            outcome
         });
-        making.await.unwrap_or_else(|panic| Err(Failure::unreached(&to, panic)))
+        connecting.await.unwrap_or_else(|panic| Err(RpcError::unreachable(&to, panic)))
     }
 
     /// Sends a request and waits for the response headers. If the connection was closed before the request was sent,
@@ -196,22 +211,22 @@ impl Ways {
         address: &str,
         mut connection: Connection,
         mut request: Request<Body>,
-    ) -> Result<Streaming<Envelope>, Failure> {
+    ) -> Result<Streaming<Envelope>, RpcError> {
         for _ in 0..2 {
             match connection.requests.try_send_request(request).await {
                 Ok(response) if response.status() == StatusCode::MISDIRECTED_REQUEST => {
                     // The next connection resolves the name again.
-                    self.doubt(address);
-                    return Err(Failure::unreached(address, "the address belongs to another node"));
+                    self.evict_connections(address);
+                    return Err(RpcError::unreachable(address, "the address belongs to another node"));
                 }
-                Ok(response) => return Ok(answered(response)),
+                Ok(response) => return Ok(decode_response(response)),
                 Err(mut error) => match error.take_message() {
                     Some(unsent) => request = unsent,
-                    None => return Err(Failure::lost(address, reason(error.error()))),
+                    None => return Err(RpcError::no_response(address, error_chain(error.error()))),
                 },
             }
             connection = self.connection(address).await?;
         }
-        Err(Failure::unreached(address, "the node keeps closing its connections"))
+        Err(RpcError::unreachable(address, "the node keeps closing its connections"))
     }
 }

@@ -4,11 +4,11 @@
 //! has accepted this node. The kernel accepts connections even for a hung process, and with TLS 1.3 a client learns
 //! only after the handshake that its certificate was rejected.
 
-use super::tls::explain;
+use super::tls::explain_tls_error;
 use super::{CONNECTION_WINDOW, Options, STREAM_WINDOW};
 use crate::transport::sockets::{self, Sockets};
 use atoll_model::{Error, ErrorKind};
-use atoll_ports::transport::Failure;
+use atoll_ports::transport::RpcError;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper::http::uri::Authority;
 use hyper::rt::Executor;
@@ -32,62 +32,65 @@ pub(super) struct Connection {
 ///
 /// # Errors
 /// `Absent` if the connection is refused, and `Unreached` otherwise.
-pub(super) async fn connect(address: &str, options: &Options) -> Result<Connection, Failure> {
-    let authority = Authority::try_from(address).map_err(|error| Failure::unreached(address, error))?;
-    let making = async {
+pub(super) async fn connect(address: &str, options: &Options) -> Result<Connection, RpcError> {
+    let authority = Authority::try_from(address).map_err(|error| RpcError::unreachable(address, error))?;
+    let connecting = async {
         let stream = dial(address, &*options.sockets).await?;
-        let begun = match &options.tls {
-            None => speak(stream, options).await,
+        let handshake = match &options.tls {
+            None => http2_handshake(stream, options).await,
             Some(tls) => {
                 let host = authority.host().trim_matches(['[', ']']);
                 match tls.connect(host, stream).await {
-                    Ok(stream) => speak(stream, options).await,
+                    Ok(stream) => http2_handshake(stream, options).await,
                     Err(error) => Err(error),
                 }
             }
         };
-        let (requests, task) = begun.map_err(|error| unspoken(address, &error))?;
+        let (requests, task) = handshake.map_err(|error| handshake_failure(address, &error))?;
         Ok(Connection { requests, authority, task })
     };
-    let late = || {
+    let timed_out = || {
         // A TLS listener sends nothing until the client starts the handshake.
-        let perhaps = if options.tls.is_none() { "; the node may require TLS" } else { "" };
-        Failure::unreached(address, format!("no response within {:?}{perhaps}", options.connect_within))
+        let tls_hint = if options.tls.is_none() { "; the node may require TLS" } else { "" };
+        RpcError::unreachable(address, format!("no response within {:?}{tls_hint}", options.connect_timeout))
     };
-    tokio::time::timeout(options.connect_within, making).await.unwrap_or_else(|_| Err(late()))
+    tokio::time::timeout(options.connect_timeout, connecting).await.unwrap_or_else(|_| Err(timed_out()))
 }
 
 /// Converts a handshake error. Certificate problems are also logged, because they persist until an operator fixes them.
-fn unspoken(address: &str, error: &io::Error) -> Failure {
-    match explain(error, &format!("the node at {address}")) {
+fn handshake_failure(address: &str, error: &io::Error) -> RpcError {
+    match explain_tls_error(error, &format!("the node at {address}")) {
         Some(error) => {
             tracing::warn!("{error}");
-            Failure::Unreached(error)
+            RpcError::Unreachable(error)
         }
-        None => Failure::unreached(address, error),
+        None => RpcError::unreachable(address, error),
     }
 }
 
 /// Connects to the first of the resolved addresses that accepts.
-async fn dial(address: &str, sockets: &dyn Sockets) -> Result<Box<dyn sockets::Connection>, Failure> {
+async fn dial(address: &str, sockets: &dyn Sockets) -> Result<Box<dyn sockets::Connection>, RpcError> {
     let mut failure = None;
-    for host in tokio::net::lookup_host(address).await.map_err(|error| Failure::unreached(address, error))? {
+    for host in tokio::net::lookup_host(address).await.map_err(|error| RpcError::unreachable(address, error))? {
         match sockets.connect(host).await {
             Ok(stream) => return Ok(stream),
             Err(error) if error.kind() == Io::ConnectionRefused => {
                 // Keep an earlier error, which is less conclusive than a refusal.
                 failure.get_or_insert_with(|| {
-                    Failure::Absent(Error::new(ErrorKind::SiteUnavailable, format!("connection refused at {address}")))
+                    RpcError::ConnectionRefused(Error::new(
+                        ErrorKind::SiteUnavailable,
+                        format!("connection refused at {address}"),
+                    ))
                 });
             }
-            Err(error) => failure = Some(Failure::unreached(address, error)),
+            Err(error) => failure = Some(RpcError::unreachable(address, error)),
         }
     }
-    Err(failure.unwrap_or_else(|| Failure::unreached(address, "the host name does not resolve to any address")))
+    Err(failure.unwrap_or_else(|| RpcError::unreachable(address, "the host name does not resolve to any address")))
 }
 
 /// Waits for the server's preface and performs the HTTP/2 handshake.
-async fn speak<S>(stream: S, options: &Options) -> io::Result<(SendRequest<Body>, AbortHandle)>
+async fn http2_handshake<S>(stream: S, options: &Options) -> io::Result<(SendRequest<Body>, AbortHandle)>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
@@ -102,8 +105,8 @@ where
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_local_error_reset_streams(None)
-        .keep_alive_interval(options.silence / 2)
-        .keep_alive_timeout(options.silence / 2)
+        .keep_alive_interval(options.keepalive_timeout / 2)
+        .keep_alive_timeout(options.keepalive_timeout / 2)
         .keep_alive_while_idle(true)
         .handshake(TokioIo::new(stream))
         .await

@@ -15,7 +15,7 @@
 //! not every layer above it preserves the difference.
 
 use atoll_model::Error;
-use atoll_ports::transport::MAX_PASSED_ON;
+use atoll_ports::transport::MAX_RELAYED_BYTES;
 use bytes::{Buf, BufMut, Bytes};
 use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -24,10 +24,10 @@ use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
 const FORMAT: u8 = 1;
 
 /// The size of the header in bytes.
-const HEAD: usize = 6;
+const HEADER_BYTES: usize = 6;
 
 /// The maximum size of an envelope in bytes.
-pub(super) const MAX_ENVELOPE: usize = MAX_PASSED_ON + HEAD;
+pub(super) const MAX_ENVELOPE: usize = MAX_RELAYED_BYTES + HEADER_BYTES;
 
 const MESSAGE: u8 = 0;
 const ERROR: u8 = 1;
@@ -36,10 +36,10 @@ const END: u8 = 2;
 const COMPRESSED: u8 = 3;
 
 /// The minimum size in bytes of a message that is compressed.
-const WORTHWHILE: usize = 1 << 10;
+const MIN_COMPRESS_BYTES: usize = 1 << 10;
 
 /// The Zstandard level, chosen for speed.
-const LEVEL: i32 = 1;
+const COMPRESSION_LEVEL: i32 = 1;
 
 /// One unit of data sent between nodes.
 #[derive(Debug)]
@@ -65,12 +65,12 @@ impl Encoder for Codec {
 
     fn encode(&mut self, envelope: Envelope, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
         let (kind, content) = match envelope {
-            Envelope::Message(message) if self.compresses && message.len() >= WORTHWHILE => compressed(message),
+            Envelope::Message(message) if self.compresses && message.len() >= MIN_COMPRESS_BYTES => compressed(message),
             Envelope::Message(message) => (MESSAGE, message),
             Envelope::Error(error) => (ERROR, postcard::to_extend(&error, Vec::new()).map_err(internal)?.into()),
             Envelope::End => (END, Bytes::new()),
         };
-        to.reserve(HEAD + content.len());
+        to.reserve(HEADER_BYTES + content.len());
         to.put_u8(FORMAT);
         to.put_u8(kind);
         to.put_u32(checksum(FORMAT, kind, &content));
@@ -88,13 +88,13 @@ impl Decoder for Codec {
     type Error = Status;
 
     fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Envelope>, Status> {
-        if from.remaining() < HEAD {
-            return Err(damaged());
+        if from.remaining() < HEADER_BYTES {
+            return Err(corrupted());
         }
         let (format, kind, expected) = (from.get_u8(), from.get_u8(), from.get_u32());
         let content = from.copy_to_bytes(from.remaining());
         if checksum(format, kind, &content) != expected {
-            return Err(damaged());
+            return Err(corrupted());
         }
         match (format, kind) {
             (FORMAT, MESSAGE) => Ok(Some(Envelope::Message(content))),
@@ -118,7 +118,7 @@ fn buffers() -> BufferSettings {
 /// Returns the shorter of the compressed and the original message, with its kind.
 fn compressed(message: Bytes) -> (u8, Bytes) {
     // Compression fails only if memory runs out. The message is then sent uncompressed.
-    match zstd::bulk::compress(&message, LEVEL) {
+    match zstd::bulk::compress(&message, COMPRESSION_LEVEL) {
         Ok(frame) if frame.len() + size_of::<u32>() < message.len() => {
             let length = u32::try_from(message.len()).expect("the message size is limited");
             (COMPRESSED, [&length.to_be_bytes()[..], &frame].concat().into())
@@ -128,11 +128,11 @@ fn compressed(message: Bytes) -> (u8, Bytes) {
 }
 
 fn decompressed(content: &[u8]) -> Result<Bytes, Status> {
-    let malformed = |why| Status::internal(format!("invalid compressed message: {why}"));
+    let malformed = |reason| Status::internal(format!("invalid compressed message: {reason}"));
     let (length, frame) = content.split_first_chunk().ok_or_else(|| malformed("length is missing".to_owned()))?;
     // Check the length first, because that much memory is allocated.
     let length = u32::from_be_bytes(*length) as usize;
-    if length > MAX_PASSED_ON {
+    if length > MAX_RELAYED_BYTES {
         return Err(malformed(format!("length of {length} bytes exceeds the limit")));
     }
     let message = zstd::bulk::decompress(frame, length).map_err(|error| malformed(error.to_string()))?;
@@ -146,7 +146,7 @@ fn checksum(format: u8, kind: u8, content: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-fn damaged() -> Status {
+fn corrupted() -> Status {
     Status::data_loss("message was corrupted in transit")
 }
 
@@ -159,14 +159,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn compressed_messages_come_back() -> Result<(), Status> {
+    fn compressed_messages_round_trip() -> Result<(), Status> {
         let (same, noise) =
             (Bytes::from(vec![7; 10_000]), (0..=255_u8).map(|n| n.wrapping_mul(181)).collect::<Bytes>());
         let (kind, short) = compressed(same.clone());
         assert!(kind == COMPRESSED && short.len() < 100);
         assert_eq!(decompressed(&short)?, same);
         assert_eq!(compressed(noise.clone()), (MESSAGE, noise));
-        let huge = (MAX_PASSED_ON as u32 + 1).to_be_bytes();
+        let huge = (MAX_RELAYED_BYTES as u32 + 1).to_be_bytes();
         for wrong in [&[][..], &huge[..], &short[..short.len() - 2]] {
             assert!(decompressed(wrong).is_err(), "{wrong:?}");
         }

@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 use std::fmt;
 
 /// The service through which a node joins. It may be called and served before the node belongs to a cluster.
-const JOINING: Service = Service::Consensus;
+const JOIN_SERVICE: Service = Service::Consensus;
 
 /// The request header that carries the identity.
 pub(super) const HEADER: &str = "atoll-from";
@@ -29,9 +29,9 @@ pub struct Versions {
 
 impl Versions {
     /// The versions that this build supports.
-    pub const OURS: Versions = Versions { oldest: 1, newest: 2 };
+    pub const CURRENT: Versions = Versions { oldest: 1, newest: 2 };
 
-    fn fit(self, other: Versions) -> bool {
+    fn overlaps(self, other: Versions) -> bool {
         self.oldest <= other.newest && other.oldest <= self.newest
     }
 }
@@ -48,7 +48,7 @@ pub(super) struct Identity<A = String> {
     pub node: NodeId,
     /// The node's advertised address.
     pub address: A,
-    pub speaks: Versions,
+    pub versions: Versions,
     /// `None` until the node has joined a cluster.
     pub cluster: Option<ClusterId>,
 }
@@ -57,7 +57,7 @@ impl<A: AsRef<str>> Identity<A> {
     fn header(&self) -> HeaderValue {
         let address: String =
             self.address.as_ref().chars().map(|c| if c.is_ascii_graphic() { c } else { '?' }).collect();
-        let mut text = format!("node={} at={address} speaks={}", self.node, self.speaks);
+        let mut text = format!("node={} at={address} speaks={}", self.node, self.versions);
         if let Some(cluster) = self.cluster {
             text.push_str(&format!(" cluster={cluster}"));
         }
@@ -68,20 +68,20 @@ impl<A: AsRef<str>> Identity<A> {
 impl<'a> Identity<&'a str> {
     /// Parses another node's identity header. Unknown keys come from a later version and are ignored.
     pub fn read(header: &'a HeaderValue) -> Option<Self> {
-        let (mut node, mut address, mut speaks, mut cluster) = (None, "", None, None);
-        for (word, value) in header.to_str().ok()?.split(' ').filter_map(|part| part.split_once('=')) {
-            match word {
+        let (mut node, mut address, mut versions, mut cluster) = (None, "", None, None);
+        for (key, value) in header.to_str().ok()?.split(' ').filter_map(|part| part.split_once('=')) {
+            match key {
                 "node" => node = Some(NodeId(value.parse().ok()?)),
                 "at" => address = value,
                 "speaks" => {
                     let (oldest, newest) = value.split_once('-')?;
-                    speaks = Some(Versions { oldest: oldest.parse().ok()?, newest: newest.parse().ok()? });
+                    versions = Some(Versions { oldest: oldest.parse().ok()?, newest: newest.parse().ok()? });
                 }
                 "cluster" => cluster = Some(ClusterId(value.parse().ok()?)),
                 _ => {}
             }
         }
-        Some(Identity { node: node?, address, speaks: speaks?, cluster })
+        Some(Identity { node: node?, address, versions: versions?, cluster })
     }
 }
 
@@ -92,15 +92,15 @@ impl<A: fmt::Display> fmt::Display for Identity<A> {
 }
 
 /// This node's identity and its encoded header. The cluster id is set later than the rest.
-pub(super) struct Own(RwLock<(Identity, HeaderValue)>);
+pub(super) struct LocalIdentity(RwLock<(Identity, HeaderValue)>);
 
-impl Own {
+impl LocalIdentity {
     pub fn new(identity: Identity) -> Self {
         let header = identity.header();
-        Own(RwLock::new((identity, header)))
+        LocalIdentity(RwLock::new((identity, header)))
     }
 
-    pub fn belongs_to(&self, cluster: ClusterId) {
+    pub fn set_cluster(&self, cluster: ClusterId) {
         let mut own = self.0.write();
         own.0.cluster = Some(cluster);
         own.1 = own.0.header();
@@ -120,12 +120,12 @@ impl Own {
     ///
     /// # Errors
     /// An error that names both nodes and the mismatch, with a hint.
-    pub fn admits(&self, other: &Identity<&str>, service: Service) -> Result<(), Error> {
+    pub fn authorize(&self, other: &Identity<&str>, service: Service) -> Result<(), Error> {
         let own = &self.0.read().0;
-        if !own.speaks.fit(other.speaks) {
+        if !own.versions.overlaps(other.versions) {
             let message = format!(
                 "incompatible protocol versions: {other} supports {}, but {own} supports {}",
-                other.speaks, own.speaks
+                other.versions, own.versions
             );
             return Err(Error::unsupported(message).hint("Upgrade the node that has the older version."));
         }
@@ -139,12 +139,12 @@ impl Own {
 One of them uses the address or data directory of a node from another cluster.",
                 ))
             }
-            _ if service == JOINING => Ok(()),
+            _ if service == JOIN_SERVICE => Ok(()),
             (theirs, _) => {
-                let (outside, has) =
+                let (unjoined, verb) =
                     if theirs.is_none() { (other.to_string(), "sends") } else { (own.to_string(), "accepts") };
                 let message = format!(
-                    "{outside} has not joined a cluster yet and {has} only consensus requests, not {} requests",
+                    "{unjoined} has not joined a cluster yet and {verb} only consensus requests, not {} requests",
                     service.name()
                 );
                 Err(Error::new(ErrorKind::CannotConnectNow, message)
@@ -156,35 +156,35 @@ One of them uses the address or data directory of a node from another cluster.",
 
 #[cfg(test)]
 mod tests {
-    use super::{Identity, Own, Versions};
+    use super::{Identity, LocalIdentity, Versions};
     use atoll_model::{ClusterId, NodeId};
     use atoll_ports::transport::Service;
 
-    fn identity(speaks: (u16, u16), cluster: Option<u64>) -> Identity {
-        let speaks = Versions { oldest: speaks.0, newest: speaks.1 };
-        Identity { node: NodeId(7), address: "there:1".to_owned(), speaks, cluster: cluster.map(ClusterId) }
+    fn identity(versions: (u16, u16), cluster: Option<u64>) -> Identity {
+        let versions = Versions { oldest: versions.0, newest: versions.1 };
+        Identity { node: NodeId(7), address: "there:1".to_owned(), versions, cluster: cluster.map(ClusterId) }
     }
 
     #[test]
-    fn what_is_said_is_understood() {
+    fn identity_header_round_trips() {
         for cluster in [None, Some(u64::MAX)] {
-            let said = identity((3, 4), cluster);
-            let header = said.header();
-            let heard = Identity::read(&header).map(|heard| Identity {
-                node: heard.node,
-                address: heard.address.to_owned(),
-                speaks: heard.speaks,
-                cluster: heard.cluster,
+            let sent = identity((3, 4), cluster);
+            let header = sent.header();
+            let parsed = Identity::read(&header).map(|parsed| Identity {
+                node: parsed.node,
+                address: parsed.address.to_owned(),
+                versions: parsed.versions,
+                cluster: parsed.cluster,
             });
-            assert_eq!(heard, Some(said));
+            assert_eq!(parsed, Some(sent));
         }
     }
 
     #[test]
-    fn who_may_speak_to_whom() {
+    fn admits_only_compatible_nodes_of_same_cluster() {
         let admits = |own: Identity, other: Identity, service| {
             let header = other.header();
-            Identity::read(&header).is_some_and(|other| Own::new(own).admits(&other, service).is_ok())
+            Identity::read(&header).is_some_and(|other| LocalIdentity::new(own).authorize(&other, service).is_ok())
         };
         let ours = || identity((2, 3), Some(1));
         assert!(admits(ours(), ours(), Service::Sites));

@@ -17,18 +17,18 @@
 mod call;
 mod client;
 mod connection;
-mod conversation;
+mod disconnect;
 mod envelope;
 mod identity;
 mod server;
 mod service;
-mod severing;
+mod streaming;
 mod tls;
 
 pub use client::GrpcTransport;
+pub use disconnect::DisconnectSignal;
 pub use identity::Versions;
-pub use server::{Listening, listen};
-pub use severing::Severing;
+pub use server::{GrpcServer, listen};
 pub use tls::PeerTls;
 
 use crate::transport::sockets::{Sockets, Tcp};
@@ -50,7 +50,7 @@ const MAX_CALLS: u32 = CONNECTION_WINDOW / STREAM_WINDOW;
 /// The maximum number of calls that are cancelled before the server has accepted them. Nodes cancel many calls whenever
 /// a peer is briefly slow, which hyper by default treats as an attack and answers by closing the connection. Peers are
 /// trusted cluster members, so this limit is effectively disabled, as is the one on frames for cancelled calls.
-const MAX_GIVEN_UP: usize = MAX_CALLS as usize;
+const MAX_PENDING_RESETS: usize = MAX_CALLS as usize;
 
 /// The configuration of a node's transport.
 #[derive(Clone, Debug)]
@@ -59,8 +59,8 @@ pub struct Options {
     pub node: NodeId,
     /// The address at which other nodes reach it (`host:port`).
     pub address: String,
-    /// The protocol versions that it supports: [`Versions::OURS`] or a subrange.
-    pub speaks: Versions,
+    /// The protocol versions that it supports: [`Versions::CURRENT`] or a subrange.
+    pub versions: Versions,
     /// The network to use.
     pub sockets: Arc<dyn Sockets>,
     /// The runtime on which it listens, or `None` for the one that calls [`listen`]. A dedicated event loop saves most
@@ -72,13 +72,13 @@ pub struct Options {
     /// its peers.
     pub tls: Option<PeerTls>,
     /// The signal that closes the incoming connections of a given node.
-    pub severing: Severing,
+    pub disconnect_signal: DisconnectSignal,
     /// The timeout for connecting, including name resolution and the TLS handshake.
-    pub connect_within: Duration,
+    pub connect_timeout: Duration,
     /// The time without any traffic, including ping responses, after which a connection is closed.
-    pub silence: Duration,
-    /// How long [`Listening::shutdown`] waits for calls in progress.
-    pub grace: Duration,
+    pub keepalive_timeout: Duration,
+    /// How long [`GrpcServer::shutdown`] waits for calls in progress.
+    pub shutdown_timeout: Duration,
 }
 
 impl Options {
@@ -87,15 +87,15 @@ impl Options {
         Options {
             node,
             address: address.into(),
-            speaks: Versions::OURS,
+            versions: Versions::CURRENT,
             sockets: Arc::new(Tcp),
             event_loop: None,
             compresses: false,
             tls: None,
-            severing: Severing::default(),
-            connect_within: Duration::from_secs(3),
-            silence: Duration::from_secs(4),
-            grace: Duration::from_secs(5),
+            disconnect_signal: DisconnectSignal::default(),
+            connect_timeout: Duration::from_secs(3),
+            keepalive_timeout: Duration::from_secs(4),
+            shutdown_timeout: Duration::from_secs(5),
         }
     }
 
@@ -103,11 +103,11 @@ impl Options {
         envelope::Codec { compresses: self.compresses }
     }
 
-    fn own(&self) -> identity::Own {
-        identity::Own::new(identity::Identity {
+    fn local_identity(&self) -> identity::LocalIdentity {
+        identity::LocalIdentity::new(identity::Identity {
             node: self.node,
             address: self.address.clone(),
-            speaks: self.speaks,
+            versions: self.versions,
             cluster: None,
         })
     }

@@ -1,12 +1,12 @@
 //! Accepts connections from other nodes.
 
-use super::conversation::reason;
-use super::service::Answering;
-use super::tls::{Peer, explain};
-use super::{CONNECTION_WINDOW, MAX_CALLS, MAX_GIVEN_UP, Options, STREAM_WINDOW};
+use super::service::Dispatcher;
+use super::streaming::error_chain;
+use super::tls::{Peer, explain_tls_error};
+use super::{CONNECTION_WINDOW, MAX_CALLS, MAX_PENDING_RESETS, Options, STREAM_WINDOW};
 use crate::transport::sockets::{Connection, Listener};
 use atoll_model::{ClusterId, Error, ErrorKind, Result};
-use atoll_ports::transport::Answerers;
+use atoll_ports::transport::RpcHandlers;
 use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -25,12 +25,12 @@ use tokio::task::{JoinHandle, JoinSet};
 /// The maximum number of concurrent connections. Each peer has one per event loop, or two while it replaces one.
 const MAX_CONNECTIONS: usize = 1 << 14;
 
-/// A running server for other nodes. Dropping it aborts all calls immediately; see [`Listening::shutdown`].
-pub struct Listening {
+/// A running server for other nodes. Dropping it aborts all calls immediately; see [`GrpcServer::shutdown`].
+pub struct GrpcServer {
     address: SocketAddr,
-    answering: Arc<Answering>,
+    dispatcher: Arc<Dispatcher>,
     stop: watch::Sender<bool>,
-    grace: Duration,
+    shutdown_timeout: Duration,
     task: JoinHandle<()>,
 }
 
@@ -39,9 +39,9 @@ pub struct Listening {
 /// # Errors
 /// `InvalidParameterValue` if the address is not a loopback address and there is no certificate. `ConfigurationFile` if
 /// the certificate belongs to another node. `Io` if the address cannot be bound.
-pub async fn listen(address: SocketAddr, answerers: Answerers, options: Options) -> Result<Listening> {
+pub async fn listen(address: SocketAddr, handlers: RpcHandlers, options: Options) -> Result<GrpcServer> {
     match &options.tls {
-        Some(tls) => tls.is_of(options.node)?,
+        Some(tls) => tls.check_node(options.node)?,
         None if !address.ip().is_loopback() => {
             let message = format!(
                 "cannot listen for other nodes at {address} without certificates: any client could impersonate a node"
@@ -58,21 +58,21 @@ pub async fn listen(address: SocketAddr, answerers: Answerers, options: Options)
     let listener = event_loop.spawn(async move { sockets.listen(address).await }).await;
     let listener = listener.map_err(io::Error::other).flatten().map_err(fail)?;
     let address = listener.address().map_err(fail)?;
-    let answering = Arc::new(Answering {
-        own: options.own(),
-        answerers,
+    let dispatcher = Arc::new(Dispatcher {
+        identity: options.local_identity(),
+        handlers,
         codec: options.codec(),
         workers,
         is_peer_address: OnceLock::new(),
     });
     let (stop, stopping) = watch::channel(false);
-    let grace = options.grace;
-    let server = Server { answering: answering.clone(), options, stopping };
+    let shutdown_timeout = options.shutdown_timeout;
+    let server = Server { dispatcher: dispatcher.clone(), options, stopping };
     let task = event_loop.spawn(server.run(listener));
-    Ok(Listening { address, answering, stop, grace, task })
+    Ok(GrpcServer { address, dispatcher, stop, shutdown_timeout, task })
 }
 
-impl Listening {
+impl GrpcServer {
     /// Returns the bound address.
     pub fn addr(&self) -> SocketAddr {
         self.address
@@ -80,38 +80,38 @@ impl Listening {
 
     /// Sets the node's cluster. Until then, other nodes may call only the service needed for joining,
     /// [`Service::Consensus`](atoll_ports::transport::Service::Consensus).
-    pub fn belongs_to(&self, cluster: ClusterId) {
-        self.answering.own.belongs_to(cluster);
+    pub fn set_cluster(&self, cluster: ClusterId) {
+        self.dispatcher.identity.set_cluster(cluster);
     }
 
-    /// Returns a function that does what [`Listening::belongs_to`] does.
+    /// Returns a function that does what [`GrpcServer::set_cluster`] does.
     pub fn cluster_setter(&self) -> impl Fn(ClusterId) + Send + Sync + use<> {
-        let answering = self.answering.clone();
-        move |cluster| answering.own.belongs_to(cluster)
+        let dispatcher = self.dispatcher.clone();
+        move |cluster| dispatcher.identity.set_cluster(cluster)
     }
 
     /// Rejects requests that were sent to an address for which `is_peer_address` is true, unless this node advertises
     /// it. After IP addresses have changed, another member's host name may resolve to this node for a while, and a
     /// certificate may be valid for both names. Only the first call has an effect.
     pub fn reject_requests_for(&self, is_peer_address: impl Fn(&str) -> bool + Send + Sync + 'static) {
-        let _ = self.answering.is_peer_address.set(Box::new(is_peer_address));
+        let _ = self.dispatcher.is_peer_address.set(Box::new(is_peer_address));
     }
 
-    /// Stops accepting calls and waits for those in progress, for at most [`Options::grace`].
+    /// Stops accepting calls and waits for those in progress, for at most [`Options::shutdown_timeout`].
     pub async fn shutdown(mut self) {
         self.stop.send_replace(true);
         // Calls that are still running afterwards are aborted with the task.
-        let _ = tokio::time::timeout(self.grace, &mut self.task).await;
+        let _ = tokio::time::timeout(self.shutdown_timeout, &mut self.task).await;
     }
 }
 
-impl Drop for Listening {
+impl Drop for GrpcServer {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl fmt::Debug for Listening {
+impl fmt::Debug for GrpcServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Listening").field("address", &self.address).finish_non_exhaustive()
     }
@@ -119,7 +119,7 @@ impl fmt::Debug for Listening {
 
 #[derive(Clone)]
 struct Server {
-    answering: Arc<Answering>,
+    dispatcher: Arc<Dispatcher>,
     options: Options,
     stopping: watch::Receiver<bool>,
 }
@@ -130,7 +130,7 @@ impl Server {
         let mut connections = JoinSet::new();
         loop {
             tokio::select! {
-                taken = listener.accept(), if connections.len() < MAX_CONNECTIONS => match taken {
+                accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
                     Ok((stream, peer)) => drop(connections.spawn(self.clone().serve(stream, peer))),
                     Err(error) => {
                         // The likely cause is too many open files, so retry after a pause.
@@ -148,30 +148,35 @@ impl Server {
 
     async fn serve(self, stream: Box<dyn Connection>, peer: SocketAddr) {
         let Some(tls) = self.options.tls.clone() else {
-            return self.speak(stream, Peer::default(), peer).await;
+            return self.serve_http2(stream, Peer::default(), peer).await;
         };
-        match tokio::time::timeout(self.options.connect_within, tls.accept(stream)).await {
-            Ok(Ok((stream, proven))) => self.speak(stream, proven, peer).await,
-            Ok(Err(error)) => match explain(&error, &format!("the node connecting from {peer}")) {
+        match tokio::time::timeout(self.options.connect_timeout, tls.accept(stream)).await {
+            Ok(Ok((stream, authenticated))) => self.serve_http2(stream, authenticated, peer).await,
+            Ok(Err(error)) => match explain_tls_error(&error, &format!("the node connecting from {peer}")) {
                 Some(error) => tracing::warn!("{error}"),
                 None => tracing::debug!("connection from {peer}: {error}"),
             },
             Err(_) => tracing::debug!(
                 "connection from {peer}: TLS handshake timed out after {:?}",
-                self.options.connect_within
+                self.options.connect_timeout
             ),
         }
     }
 
     /// Serves the requests on one connection.
-    async fn speak(mut self, stream: impl AsyncRead + AsyncWrite + Unpin + Send, proven: Peer, peer: SocketAddr) {
-        let mut severed = self.options.severing.connection();
-        let on_it = Arc::new((self.answering, proven, severed.whose()));
+    async fn serve_http2(
+        mut self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send,
+        authenticated: Peer,
+        peer: SocketAddr,
+    ) {
+        let mut disconnect = self.options.disconnect_signal.subscribe();
+        let context = Arc::new((self.dispatcher, authenticated, disconnect.peer()));
         let service = service_fn(move |request| {
-            let on_it = on_it.clone();
+            let context = context.clone();
             async move {
-                let (answering, proven, whose) = &*on_it;
-                Ok::<_, Infallible>(answering.respond(request, proven, whose).await)
+                let (dispatcher, authenticated, peer_node) = &*context;
+                Ok::<_, Infallible>(dispatcher.respond(request, authenticated, peer_node).await)
             }
         });
         let connection = Builder::new(TokioExecutor::new())
@@ -179,25 +184,25 @@ impl Server {
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_concurrent_streams(MAX_CALLS)
-            .max_pending_accept_reset_streams(MAX_GIVEN_UP)
+            .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
             .max_local_error_reset_streams(None)
-            .keep_alive_interval(self.options.silence / 2)
-            .keep_alive_timeout(self.options.silence / 2)
+            .keep_alive_interval(self.options.keepalive_timeout / 2)
+            .keep_alive_timeout(self.options.keepalive_timeout / 2)
             .auto_date_header(false)
             .serve_connection(TokioIo::new(stream), service);
         let mut connection = pin!(connection);
         let ended = tokio::select! {
             ended = &mut connection => ended,
-            () = severed.wait() => return tracing::debug!("connection from {peer}: closed because the node reported it as lost"),
+            () = disconnect.wait() => return tracing::debug!("connection from {peer}: closed because the node reported it as lost"),
             _ = self.stopping.changed() => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
         };
         match ended {
-            Err(error) if is_garbage(&error) => {
+            Err(error) if is_protocol_error(&error) => {
                 let hint = "This port is only for cluster nodes. Clients connect to --sql-addr or --http-addr.";
-                tracing::warn!(hint, "closed connection from {peer}: {}", reason(&error));
+                tracing::warn!(hint, "closed connection from {peer}: {}", error_chain(&error));
             }
             // The calls on this connection report the error themselves.
             Err(error) => tracing::debug!("connection from {peer}: {error}"),
@@ -207,7 +212,7 @@ impl Server {
 }
 
 /// Returns true if a connection ended because of a protocol error, not an I/O error or a timeout.
-fn is_garbage(error: &hyper::Error) -> bool {
+fn is_protocol_error(error: &hyper::Error) -> bool {
     let failure: &(dyn std::error::Error + 'static) = error;
     let mut causes = std::iter::successors(Some(failure), |cause| cause.source());
     !error.is_timeout() && !causes.any(|cause| cause.is::<io::Error>())

@@ -5,15 +5,15 @@
 //!
 //! Invariant: a handler is never cancelled. It runs to completion even if the client gives up or is disconnected.
 
-use super::call::{Call, asked, response};
-use super::conversation::{end, hear, said, unheard};
+use super::call::{CallKind, decode_request, response};
+use super::disconnect::ConnectionPeer;
 use super::envelope::{Codec, Envelope};
-use super::identity::{self, Identity, Own};
-use super::severing::Whose;
+use super::identity::{self, Identity, LocalIdentity};
+use super::streaming::{describe_receive_error, drain, forward_incoming, outgoing_envelopes};
 use super::tls::Peer;
-use crate::transport::hold;
+use crate::transport::run_stream_handler;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
-use atoll_ports::transport::{Answerers, Conversation, Outgoing, Service, bounded};
+use atoll_ports::transport::{Outgoing, RpcHandlers, RpcStream, Service, check_message_size};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, Stream, StreamExt};
@@ -33,25 +33,25 @@ use tonic::body::Body;
 type IsPeerAddress = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// Dispatches the requests of other nodes to handlers.
-pub(super) struct Answering {
-    pub own: Own,
-    pub answerers: Answerers,
+pub(super) struct Dispatcher {
+    pub identity: LocalIdentity,
+    pub handlers: RpcHandlers,
     pub codec: Codec,
     /// The runtime for handlers that may take longer.
     pub workers: Handle,
     pub is_peer_address: OnceLock<IsPeerAddress>,
 }
 
-impl Answering {
+impl Dispatcher {
     /// Handles a request. Errors are returned as responses too.
-    pub async fn respond(&self, request: Request<Incoming>, peer: &Peer, whose: &Whose) -> Response<Body> {
+    pub async fn respond(&self, request: Request<Incoming>, peer: &Peer, peer_node: &ConnectionPeer) -> Response<Body> {
         if self.is_misdirected(&request) {
             let error = Error::new(ErrorKind::SiteUnavailable, "request was sent to the wrong node");
             let mut rejection = response(self.codec, one(Envelope::Error(error)));
             *rejection.status_mut() = StatusCode::MISDIRECTED_REQUEST;
             return rejection;
         }
-        self.answer(request, peer, whose)
+        self.dispatch(request, peer, peer_node)
             .await
             .unwrap_or_else(|error| response(self.codec, one(Envelope::Error(error))))
     }
@@ -61,56 +61,61 @@ impl Answering {
         let (Some(to), Some(is_peer_address)) = (request.uri().authority(), self.is_peer_address.get()) else {
             return false;
         };
-        !self.own.advertises(to.as_str()) && is_peer_address(to.as_str())
+        !self.identity.advertises(to.as_str()) && is_peer_address(to.as_str())
     }
 
-    async fn answer(&self, request: Request<Incoming>, peer: &Peer, whose: &Whose) -> Result<Response<Body>> {
+    async fn dispatch(
+        &self,
+        request: Request<Incoming>,
+        peer: &Peer,
+        peer_node: &ConnectionPeer,
+    ) -> Result<Response<Body>> {
         let (from, service, call) = self.admit(&request, peer)?;
-        whose.get_or_init(|| from);
-        let answerer = self.answerers.of(service)?.clone();
-        let mut asked = asked(request.into_body());
-        let opening = match asked.message().await {
+        peer_node.get_or_init(|| from);
+        let handler = self.handlers.of(service)?.clone();
+        let mut request_stream = decode_request(request.into_body());
+        let opening = match request_stream.message().await {
             Ok(Some(Envelope::Message(opening))) => opening,
             Ok(_) => return Err(Error::new(ErrorKind::ProtocolViolation, "request has no message")),
             Err(status) => {
-                let why = unheard(&status, &format!("node {from}"));
-                return Err(Error::new(ErrorKind::SiteUnavailable, format!("could not receive request: {why}")));
+                let cause = describe_receive_error(&status, &format!("node {from}"));
+                return Err(Error::new(ErrorKind::SiteUnavailable, format!("could not receive request: {cause}")));
             }
         };
         match call {
-            Call::Ask => {
-                let answering = async move { answerer.answer(from, opening).await };
-                let answer = match service {
-                    Service::Sites | Service::Groups => ToItsEnd::new(answering).await?,
-                    _ => self.workers.spawn(answering).await.unwrap_or_else(|panic| Err(panicked(&panic)))?,
+            CallKind::Unary => {
+                let handling = async move { handler.handle_call(from, opening).await };
+                let reply = match service {
+                    Service::Sites | Service::Groups => SpawnOnDrop::new(handling).await?,
+                    _ => self.workers.spawn(handling).await.unwrap_or_else(|panic| Err(panicked(&panic)))?,
                 };
-                bounded(service, &answer)?;
-                Ok(response(self.codec, one(Envelope::Message(answer))))
+                check_message_size(service, &reply)?;
+                Ok(response(self.codec, one(Envelope::Message(reply))))
             }
-            Call::Converse => {
-                let (there, carrier) = Conversation::pair();
-                let back = there.outgoing.clone();
-                let holding = hold(answerer, from, opening, there);
-                let holding = match service {
-                    Service::Sites => holding.boxed(),
-                    _ => self.workers.spawn(holding).map(drop).boxed(),
+            CallKind::Streaming => {
+                let (handler_end, carrier) = RpcStream::pair();
+                let back = handler_end.outgoing.clone();
+                let handling = run_stream_handler(handler, from, opening, handler_end);
+                let handling = match service {
+                    Service::Sites => handling.boxed(),
+                    _ => self.workers.spawn(handling).map(drop).boxed(),
                 };
-                Ok(response(self.codec, converse(holding, from, asked, back, carrier)))
+                Ok(response(self.codec, stream_response(handling, from, request_stream, back, carrier)))
             }
         }
     }
 
     /// Authenticates and authorizes a request. Returns its sender, service and kind of call.
-    fn admit(&self, request: &Request<Incoming>, peer: &Peer) -> Result<(NodeId, Service, Call)> {
+    fn admit(&self, request: &Request<Incoming>, peer: &Peer) -> Result<(NodeId, Service, CallKind)> {
         let from =
             request.headers().get(identity::HEADER).and_then(Identity::read).ok_or_else(|| {
                 Error::new(ErrorKind::ProtocolViolation, "request does not identify the sending node")
             })?;
-        peer.is(from.node)?;
+        peer.verify(from.node)?;
         let path = request.uri().path();
-        let (service, call) =
-            Call::of(path).ok_or_else(|| Error::unsupported(format!("request path {path} is not supported")))?;
-        self.own.admits(&from, service)?;
+        let (service, call) = CallKind::from_path(path)
+            .ok_or_else(|| Error::unsupported(format!("request path {path} is not supported")))?;
+        self.identity.authorize(&from, service)?;
         Ok((from.node, service, call))
     }
 }
@@ -124,63 +129,63 @@ fn one(envelope: Envelope) -> impl Stream<Item = Envelope> + Send {
 }
 
 /// Runs a stream handler. Its messages form the response for as long as the client is receiving.
-fn converse(
-    holding: BoxFuture<'static, ()>,
+fn stream_response(
+    handling: BoxFuture<'static, ()>,
     from: NodeId,
-    mut asked: Streaming<Envelope>,
+    mut request_stream: Streaming<Envelope>,
     back: Outgoing,
-    Conversation { outgoing: to, incoming }: Conversation,
-) -> Held {
-    let (mut listening, deaf) = oneshot::channel::<()>();
-    let hearing = async move {
-        match hear(&mut asked, &format!("node {from}"), &to).await {
+    RpcStream { outgoing: to, incoming }: RpcStream,
+) -> StreamResponse {
+    let (mut client_alive, client_gone) = oneshot::channel::<()>();
+    let receiving = async move {
+        match forward_incoming(&mut request_stream, &format!("node {from}"), &to).await {
             Ok(()) => {
                 drop((to, back));
-                end(asked).await;
+                drain(request_stream).await;
             }
             Err(error) => {
                 // The client may still be able to receive the error.
                 let _ = tokio::join!(to.fail(error.clone()), back.fail(error));
-                listening.closed().await;
+                client_alive.closed().await;
             }
         }
-        drop(listening);
+        drop(client_alive);
     };
-    let held = ToItsEnd::new(async move {
+    let driver = SpawnOnDrop::new(async move {
         // Poll in this order, so that the handler processes a received message immediately.
-        tokio::join!(biased; hearing, holding);
+        tokio::join!(biased; receiving, handling);
     });
-    Held { held: Some(held), said: said(incoming).take_until(deaf).boxed() }
+    StreamResponse { handler: Some(driver), envelopes: outgoing_envelopes(incoming).take_until(client_gone).boxed() }
 }
 
 /// The response of a streaming call. Polling it also drives the handler, so a request and its response need no
 /// additional task or thread wakeup.
-struct Held {
-    held: Option<ToItsEnd<()>>,
-    said: BoxStream<'static, Envelope>,
+struct StreamResponse {
+    handler: Option<SpawnOnDrop<()>>,
+    envelopes: BoxStream<'static, Envelope>,
 }
 
-impl Stream for Held {
+impl Stream for StreamResponse {
     type Item = Envelope;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Envelope>> {
-        if self.held.as_mut().is_some_and(|held| held.poll_unpin(cx).is_ready()) {
-            self.held = None;
+        if self.handler.as_mut().is_some_and(|driver| driver.poll_unpin(cx).is_ready()) {
+            self.handler = None;
         }
-        self.said.poll_next_unpin(cx)
+        self.envelopes.poll_next_unpin(cx)
     }
 }
 
 /// A future that continues in its own task if it is dropped before completion.
-struct ToItsEnd<T: Send + 'static>(Option<Pin<Box<dyn Future<Output = T> + Send>>>);
+struct SpawnOnDrop<T: Send + 'static>(Option<Pin<Box<dyn Future<Output = T> + Send>>>);
 
-impl<T: Send + 'static> ToItsEnd<T> {
+impl<T: Send + 'static> SpawnOnDrop<T> {
     fn new(work: impl Future<Output = T> + Send + 'static) -> Self {
-        ToItsEnd(Some(Box::pin(work)))
+        SpawnOnDrop(Some(Box::pin(work)))
     }
 }
 
-impl<T: Send + 'static> Future for ToItsEnd<T> {
+impl<T: Send + 'static> Future for SpawnOnDrop<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
@@ -194,7 +199,7 @@ impl<T: Send + 'static> Future for ToItsEnd<T> {
     }
 }
 
-impl<T: Send + 'static> Drop for ToItsEnd<T> {
+impl<T: Send + 'static> Drop for SpawnOnDrop<T> {
     fn drop(&mut self) {
         // Without a runtime the process is exiting.
         if let (Some(work), Ok(runtime)) = (self.0.take(), Handle::try_current()) {

@@ -18,7 +18,7 @@ use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{self, AlertDescription, CertificateError, RootCertStore};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
-const NEW_CERTIFICATE: &str = "Issue a new certificate for the node with `atoll cert`.";
+const REISSUE_HINT: &str = "Issue a new certificate for the node with `atoll cert`.";
 
 /// A node's certificate, and the authority that must have signed those of its peers.
 #[derive(Clone)]
@@ -48,24 +48,25 @@ impl PeerTls {
         let verifier = verifier.build().map_err(|error| unusable("the authority's certificate", error))?;
         // Fail now. Otherwise every peer would reject the certificate and report that only in its own log.
         verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map_err(|error| {
-            unusable("the node's certificate", fault(&error).unwrap_or_else(|| error.to_string())).hint(NEW_CERTIFICATE)
+            unusable("the node's certificate", describe_certificate_error(&error).unwrap_or_else(|| error.to_string()))
+                .hint(REISSUE_HINT)
         })?;
 
-        let unfit = |error| unusable("the node's certificate and key", error);
+        let mismatch = |error| unusable("the node's certificate and key", error);
         let mut client = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
-            .map_err(unfit)?
+            .map_err(mismatch)?
             .with_root_certificates(roots)
             .with_client_auth_cert(chain.clone(), key.clone_key())
-            .map_err(unfit)?;
+            .map_err(mismatch)?;
         client.alpn_protocols = vec![b"h2".to_vec()];
         client.resumption = Resumption::disabled();
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
-            .map_err(unfit)?
+            .map_err(mismatch)?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), key)
-            .map_err(unfit)?;
+            .map_err(mismatch)?;
         server.alpn_protocols = vec![b"h2".to_vec()];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
@@ -76,8 +77,9 @@ impl PeerTls {
     ///
     /// # Errors
     /// `ConfigurationFile` if it does not.
-    pub(super) fn is_of(&self, node: NodeId) -> Result<()> {
-        names(&self.certificate, node).map_err(|why| unusable("the node's certificate", why).hint(NEW_CERTIFICATE))
+    pub(super) fn check_node(&self, node: NodeId) -> Result<()> {
+        check_node_name(&self.certificate, node)
+            .map_err(|reason| unusable("the node's certificate", reason).hint(REISSUE_HINT))
     }
 
     pub(super) async fn connect<S>(&self, host: &str, stream: S) -> io::Result<client::TlsStream<S>>
@@ -94,7 +96,7 @@ impl PeerTls {
     {
         let stream = TlsAcceptor::from(self.server.clone()).accept(stream).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
-        let peer = Peer { certificate, proven: OnceLock::new() };
+        let peer = Peer { certificate, verified_node: OnceLock::new() };
         Ok((stream, peer))
     }
 }
@@ -110,7 +112,7 @@ impl fmt::Debug for PeerTls {
 pub(super) struct Peer {
     /// `None` without TLS, in which case the client is not authenticated.
     certificate: Option<CertificateDer<'static>>,
-    proven: OnceLock<NodeId>,
+    verified_node: OnceLock<NodeId>,
 }
 
 impl Peer {
@@ -118,14 +120,14 @@ impl Peer {
     ///
     /// # Errors
     /// `InvalidAuthorization` if it does not.
-    pub fn is(&self, node: NodeId) -> Result<()> {
+    pub fn verify(&self, node: NodeId) -> Result<()> {
         match &self.certificate {
-            Some(certificate) if self.proven.get() != Some(&node) => {
-                names(certificate, node).map_err(|why| {
-                    let message = format!("request from node {node} has a certificate that {why}");
-                    Error::new(ErrorKind::InvalidAuthorization, message).hint(NEW_CERTIFICATE)
+            Some(certificate) if self.verified_node.get() != Some(&node) => {
+                check_node_name(certificate, node).map_err(|reason| {
+                    let message = format!("request from node {node} has a certificate that {reason}");
+                    Error::new(ErrorKind::InvalidAuthorization, message).hint(REISSUE_HINT)
                 })?;
-                self.proven.get_or_init(|| node);
+                self.verified_node.get_or_init(|| node);
                 Ok(())
             }
             _ => Ok(()),
@@ -134,38 +136,39 @@ impl Peer {
 }
 
 /// Checks that a certificate names a node. The error describes the problem.
-fn names(certificate: &CertificateDer<'_>, node: NodeId) -> Result<(), String> {
+fn check_node_name(certificate: &CertificateDer<'_>, node: NodeId) -> Result<(), String> {
     let name = ServerName::try_from(node_name(node)).expect("a node name is a valid DNS name");
     let parsed = ParsedCertificate::try_from(certificate).map_err(|error| error.to_string())?;
-    verify_server_name(&parsed, &name).map_err(|error| fault(&error).unwrap_or_else(|| error.to_string()))
+    verify_server_name(&parsed, &name)
+        .map_err(|error| describe_certificate_error(&error).unwrap_or_else(|| error.to_string()))
 }
 
 /// Converts a TLS error to one that states which side's certificate is at fault. Returns `None` for other errors.
-pub(super) fn explain(error: &io::Error, other: &str) -> Option<Error> {
+pub(super) fn explain_tls_error(error: &io::Error, other: &str) -> Option<Error> {
     let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
     let (message, hint) = match error {
         rustls::Error::AlertReceived(alert) => {
-            let why = match alert {
+            let reason = match alert {
                 AlertDescription::CertificateExpired => "has expired or is not yet valid",
                 AlertDescription::UnknownCA | AlertDescription::DecryptError => {
                     "was not issued by that node's authority"
                 }
                 _ => return Some(unavailable(format!("{other} rejected this node's certificate: {alert:?}"))),
             };
-            (format!("{other} rejected this node's certificate, which {why}"), NEW_CERTIFICATE)
+            (format!("{other} rejected this node's certificate, which {reason}"), REISSUE_HINT)
         }
-        rustls::Error::NoCertificatesPresented => (format!("{other} presented no certificate"), NEW_CERTIFICATE),
+        rustls::Error::NoCertificatesPresented => (format!("{other} presented no certificate"), REISSUE_HINT),
         rustls::Error::InvalidMessage(_) => (
             format!("{other} does not use TLS"),
             "Configure certificates either on all nodes of the cluster or on none.",
         ),
-        _ => (format!("{other} presented a certificate that {}", fault(error)?), NEW_CERTIFICATE),
+        _ => (format!("{other} presented a certificate that {}", describe_certificate_error(error)?), REISSUE_HINT),
     };
     Some(unavailable(message).hint(hint))
 }
 
 /// Describes a certificate error as a verb phrase, such as "has expired".
-fn fault(error: &rustls::Error) -> Option<String> {
+fn describe_certificate_error(error: &rustls::Error) -> Option<String> {
     let rustls::Error::InvalidCertificate(error) = error else { return None };
     Some(match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => "has expired".to_owned(),
@@ -180,14 +183,14 @@ fn fault(error: &rustls::Error) -> Option<String> {
     })
 }
 
-fn chain(pem: &[u8], what: &str) -> Result<Vec<CertificateDer<'static>>> {
+fn chain(pem: &[u8], subject: &str) -> Result<Vec<CertificateDer<'static>>> {
     let chain: Vec<_> =
-        CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|error| unusable(what, error))?;
-    if chain.is_empty() { Err(unusable(what, "the file contains no certificate")) } else { Ok(chain) }
+        CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|error| unusable(subject, error))?;
+    if chain.is_empty() { Err(unusable(subject, "the file contains no certificate")) } else { Ok(chain) }
 }
 
-fn unusable(what: &str, why: impl fmt::Display) -> Error {
-    Error::new(ErrorKind::ConfigurationFile, format!("{what}: {why}"))
+fn unusable(subject: &str, reason: impl fmt::Display) -> Error {
+    Error::new(ErrorKind::ConfigurationFile, format!("{subject}: {reason}"))
 }
 
 fn unavailable(message: String) -> Error {

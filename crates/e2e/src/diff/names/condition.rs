@@ -47,8 +47,8 @@ fn with_subquery(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize)
     match rng.below(12) {
         0 | 1 => format!("{left} IN ({})", values(rng, schema, scopes, depth)),
         2..=4 => format!("{left} NOT IN ({})", values(rng, schema, scopes, depth)),
-        5 | 6 => format!("EXISTS ({})", some_rows(rng, schema, scopes, depth)),
-        7 => format!("NOT EXISTS ({})", some_rows(rng, schema, scopes, depth)),
+        5 | 6 => format!("EXISTS ({})", exists_query(rng, schema, scopes, depth)),
+        7 => format!("NOT EXISTS ({})", exists_query(rng, schema, scopes, depth)),
         8 => format!("{left} {compare} ANY ({})", values(rng, schema, scopes, depth)),
         9 => format!("{left} {compare} ALL ({})", values(rng, schema, scopes, depth)),
         _ => format!("{left} {compare} ({})", scalar(rng, schema, scopes, depth)),
@@ -67,14 +67,14 @@ pub fn body(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> (
 }
 
 /// Returns the innermost scope.
-fn own(scopes: &[Scope]) -> &Scope {
+fn innermost(scopes: &[Scope]) -> &Scope {
     scopes.last().expect("a body has its own scope")
 }
 
 /// Generates a query with one column.
 fn values(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> String {
     let (body, inner) = body(rng, schema, scopes, depth);
-    let column = own(&inner).column(rng);
+    let column = innermost(&inner).column(rng);
     match rng.below(20) {
         0 => format!("SELECT max({column}) {body}"),
         1 => format!("SELECT {column} {body} GROUP BY {column}"),
@@ -85,7 +85,7 @@ fn values(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> Str
 }
 
 /// Generates a query for use in EXISTS.
-fn some_rows(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> String {
+fn exists_query(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> String {
     let (body, inner) = body(rng, schema, scopes, depth);
     match rng.below(3) {
         0 => format!("SELECT 1 {body}"),
@@ -98,9 +98,9 @@ fn some_rows(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> 
 pub fn scalar(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> String {
     let (body, inner) = body(rng, schema, scopes, depth);
     if rng.chance(20) {
-        format!("SELECT {} {body} ORDER BY 1 LIMIT 1", own(&inner).column(rng))
+        format!("SELECT {} {body} ORDER BY 1 LIMIT 1", innermost(&inner).column(rng))
     } else {
-        format!("SELECT {} {body}", aggregate(rng, own(&inner)))
+        format!("SELECT {} {body}", aggregate(rng, innermost(&inner)))
     }
 }
 

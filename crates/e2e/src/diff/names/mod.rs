@@ -23,16 +23,16 @@ fn value(rng: &mut Rng) -> String {
 /// Generates the program for a seed.
 pub fn program(seed: u64) -> Program {
     let mut rng = Rng::new(seed);
-    let schema = Schema::of_namesakes(&mut rng);
+    let schema = Schema::with_shared_column_names(&mut rng);
     let mut statements = schema.create(&mut rng);
     statements.extend((0..schema.tables.len()).flat_map(|table| rows(&mut rng, &schema, table)));
     for _ in 0..8 {
         statements.extend(same_condition(&mut rng, &schema));
-        statements.push(change_beside_others(&mut rng, &schema));
+        statements.push(joined_write(&mut rng, &schema));
         statements.extend((0..4).map(|_| query(&mut rng, &schema)));
-        statements.push(query_of_hidden_table(&mut rng, &schema));
+        statements.push(shadowed_table_query(&mut rng, &schema));
     }
-    Program { statements, divisible: true }
+    Program { statements, is_reducible: true }
 }
 
 /// Generates one INSERT per row, so that irrelevant rows can be removed. Occasionally leaves the table empty.
@@ -50,8 +50,8 @@ fn rows(rng: &mut Rng, schema: &Schema, table: usize) -> Vec<Statement> {
         .collect()
 }
 
-fn undone(sql: String) -> Statement {
-    Statement { undone: true, ..Statement::plain(sql) }
+fn rolled_back(sql: String) -> Statement {
+    Statement { rolled_back: true, ..Statement::plain(sql) }
 }
 
 /// Chooses the target table of a statement, and returns its SQL text and scope.
@@ -68,7 +68,7 @@ fn target(rng: &mut Rng, schema: &Schema) -> (String, Scope) {
 
 /// Chooses a non-key column for an UPDATE to set.
 fn settable(rng: &mut Rng, scope: &Scope) -> String {
-    rng.pick(&scope.plain[1..]).clone()
+    rng.pick(&scope.unqualified[1..]).clone()
 }
 
 /// Generates four statements with one condition: as a filter, as an output column, in an UPDATE and in a DELETE.
@@ -81,19 +81,19 @@ fn same_condition(rng: &mut Rng, schema: &Schema) -> [Statement; 4] {
     [
         Statement::plain(format!("SELECT * FROM {table} WHERE {condition}")),
         Statement::plain(format!("SELECT *, ({condition}) FROM {table}")),
-        undone(format!("UPDATE {table} SET {column} = {new} WHERE {condition} RETURNING *")),
-        undone(format!("DELETE FROM {table} WHERE {condition} RETURNING *")),
+        rolled_back(format!("UPDATE {table} SET {column} = {new} WHERE {condition} RETURNING *")),
+        rolled_back(format!("DELETE FROM {table} WHERE {condition} RETURNING *")),
     ]
 }
 
 /// Generates UPDATE … FROM or DELETE … USING. A row's new value does not depend on which other row it joins.
-fn change_beside_others(rng: &mut Rng, schema: &Schema) -> Statement {
+fn joined_write(rng: &mut Rng, schema: &Schema) -> Statement {
     let (table, scope) = target(rng, schema);
     let name = scope.tables[0].0.clone();
     let (others, beside) = from(rng, schema, &[], &mut vec![name.clone()], 2);
-    let (column, source) = (settable(rng, &scope), rng.pick(&scope.plain).clone());
-    let condition = condition(rng, schema, &[scope.beside(&beside)], 1);
-    undone(if rng.chance(50) {
+    let (column, source) = (settable(rng, &scope), rng.pick(&scope.unqualified).clone());
+    let condition = condition(rng, schema, &[scope.combined_with(&beside)], 1);
+    rolled_back(if rng.chance(50) {
         format!("UPDATE {table} SET {column} = {name}.{source} FROM {others} WHERE {condition} RETURNING {name}.*")
     } else {
         format!("DELETE FROM {table} USING {others} WHERE {condition} RETURNING {name}.*")
@@ -142,7 +142,7 @@ fn query(rng: &mut Rng, schema: &Schema) -> Statement {
 }
 
 /// Generates a query in which a WITH query shadows a table.
-fn query_of_hidden_table(rng: &mut Rng, schema: &Schema) -> Statement {
+fn shadowed_table_query(rng: &mut Rng, schema: &Schema) -> Statement {
     let (mut schema, at) = (schema.clone(), rng.below(schema.tables.len()));
     schema.tables[at].columns.truncate(2);
     let (hidden, source) = (schema.tables[at].name.clone(), rng.pick(&schema.tables).name.clone());

@@ -12,22 +12,25 @@ pub struct Scope {
     /// Each table's name or alias, and its columns.
     pub tables: Vec<(String, Vec<String>)>,
     /// The columns that `SELECT *` returns, with those merged by USING listed once. They can be used unqualified.
-    pub plain: Vec<String>,
+    pub unqualified: Vec<String>,
 }
 
 impl Scope {
     /// Returns the scope of a single table.
     pub fn of(name: String, columns: Vec<String>) -> Self {
-        Scope { plain: columns.clone(), tables: vec![(name, columns)] }
+        Scope { unqualified: columns.clone(), tables: vec![(name, columns)] }
     }
 
     /// Combines two scopes without merging any columns.
-    pub fn beside(&self, other: &Scope) -> Self {
-        Scope { tables: [&*self.tables, &other.tables].concat(), plain: [&*self.plain, &other.plain].concat() }
+    pub fn combined_with(&self, other: &Scope) -> Self {
+        Scope {
+            tables: [&*self.tables, &other.tables].concat(),
+            unqualified: [&*self.unqualified, &other.unqualified].concat(),
+        }
     }
 
     fn has_once(&self, column: &str) -> bool {
-        self.plain.iter().filter(|c| *c == column).count() == 1
+        self.unqualified.iter().filter(|c| *c == column).count() == 1
     }
 
     /// Chooses a column that is unambiguous without a table name, if there is one.
@@ -36,7 +39,7 @@ impl Scope {
     }
 
     fn unique_in(&self, rng: &mut Rng, seen: &Scope) -> Option<String> {
-        let unique: Vec<&String> = self.plain.iter().filter(|c| seen.has_once(c)).collect();
+        let unique: Vec<&String> = self.unqualified.iter().filter(|c| seen.has_once(c)).collect();
         (!unique.is_empty()).then(|| (*rng.pick(&unique)).clone())
     }
 
@@ -57,10 +60,10 @@ impl Scope {
     }
 
     /// Returns true if this scope defines the name, and so hides it in outer scopes.
-    fn catches(&self, name: &str) -> bool {
+    fn defines(&self, name: &str) -> bool {
         match name.split_once('.') {
             Some((table, _)) => self.tables.iter().any(|(t, _)| t == table),
-            None => self.plain.iter().any(|c| c == name),
+            None => self.unqualified.iter().any(|c| c == name),
         }
     }
 }
@@ -74,7 +77,7 @@ pub fn column(rng: &mut Rng, scopes: &[Scope]) -> String {
             at -= 1;
         }
         let name = scopes[at].column(rng);
-        if !scopes[at + 1..].iter().any(|scope| scope.catches(&name)) {
+        if !scopes[at + 1..].iter().any(|scope| scope.defines(&name)) {
             return name;
         }
     }
@@ -97,13 +100,13 @@ fn item(rng: &mut Rng, schema: &Schema, used: &mut Vec<String>) -> (String, Scop
     let table = rng.pick(&schema.tables);
     let name = &table.name;
     let columns: Vec<String> = table.columns.iter().map(|c| c.name.clone()).collect();
-    let way = rng.below(20);
-    if way < 5 && !used.contains(name) {
+    let variant = rng.below(20);
+    if variant < 5 && !used.contains(name) {
         used.push(name.clone());
         return (name.clone(), Scope::of(name.clone(), columns));
     }
     let alias = alias(rng, used);
-    match way {
+    match variant {
         17 => {
             // The column alias list may be shorter than the table's column list.
             let renamed = [&["ref".to_owned(), "id".to_owned()], &columns[2..]].concat();
@@ -122,9 +125,15 @@ fn item(rng: &mut Rng, schema: &Schema, used: &mut Vec<String>) -> (String, Scop
 
 /// Generates a FROM clause that joins at most `max_tables` tables, and returns it with its scope. `used` holds the
 /// table names already taken, and `outer` the enclosing scopes.
-pub fn from(rng: &mut Rng, schema: &Schema, outer: &[Scope], used: &mut Vec<String>, most: usize) -> (String, Scope) {
+pub fn from(
+    rng: &mut Rng,
+    schema: &Schema,
+    outer: &[Scope],
+    used: &mut Vec<String>,
+    max_tables: usize,
+) -> (String, Scope) {
     let (mut text, mut scope) = item(rng, schema, used);
-    for joined in 1..most {
+    for joined in 1..max_tables {
         if !rng.chance(45) {
             break;
         }
@@ -143,8 +152,8 @@ pub fn from(rng: &mut Rng, schema: &Schema, outer: &[Scope], used: &mut Vec<Stri
 
 fn join(rng: &mut Rng, outer: &[Scope], (left, a): (String, Scope), (right, b): (String, Scope)) -> (String, Scope) {
     let kind = *rng.pick(&["JOIN", "JOIN", "LEFT JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"]);
-    let mut both = a.beside(&b);
-    let shared: Vec<String> = a.plain.iter().filter(|c| b.plain.contains(c)).cloned().collect();
+    let mut both = a.combined_with(&b);
+    let shared: Vec<String> = a.unqualified.iter().filter(|c| b.unqualified.contains(c)).cloned().collect();
     let mut merged: Vec<String> = shared.iter().filter(|c| a.has_once(c) && b.has_once(c)).cloned().collect();
     let text = match rng.below(10) {
         0..=4 if !merged.is_empty() => {
@@ -170,7 +179,7 @@ fn join(rng: &mut Rng, outer: &[Scope], (left, a): (String, Scope), (right, b): 
             format!("{left} {kind} {right} ON {on}")
         }
     };
-    both.plain.retain(|c| !merged.contains(c));
-    both.plain.splice(0..0, merged);
+    both.unqualified.retain(|c| !merged.contains(c));
+    both.unqualified.splice(0..0, merged);
     (text, both)
 }

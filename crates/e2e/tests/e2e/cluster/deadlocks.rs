@@ -7,7 +7,7 @@ use std::time::Instant;
 
 /// Runs a two-statement transaction on each of two nodes. Both first statements finish before either second statement
 /// starts. Returns each transaction's SQLSTATE, or `None` if it committed.
-fn at_cross_purposes(cluster: &Cluster, statements: [[&str; 2]; 2]) -> Vec<Option<String>> {
+fn run_interleaved(cluster: &Cluster, statements: [[&str; 2]; 2]) -> Vec<Option<String>> {
     let (barrier, began) = (std::sync::Barrier::new(2), Instant::now());
     let run = |node: usize, [first, second]: [&str; 2]| {
         let mut client = cluster.node(node).connect()?;
@@ -18,19 +18,19 @@ fn at_cross_purposes(cluster: &Cluster, statements: [[&str; 2]; 2]) -> Vec<Optio
         client.query(second)?;
         client.query("COMMIT")
     };
-    let ended = std::thread::scope(|scope| {
+    let outcomes = std::thread::scope(|scope| {
         let both = [(1, statements[0]), (2, statements[1])].map(|(node, both)| scope.spawn(move || run(node, both)));
         both.map(|thread| thread.join().expect("client thread should not panic"))
     });
     let sqlstate = |error: atoll_e2e::wire::Error| error.sqlstate().unwrap_or("lost").to_owned();
-    let ended = ended.into_iter().map(|ended| ended.err().map(sqlstate)).collect();
-    println!("{statements:?}: {ended:?} after {:?}", began.elapsed());
-    ended
+    let outcomes = outcomes.into_iter().map(|outcomes| outcomes.err().map(sqlstate)).collect();
+    println!("{statements:?}: {outcomes:?} after {:?}", began.elapsed());
+    outcomes
 }
 
 /// Two transactions on different nodes wait for each other's row or table locks. Exactly one of them is aborted.
 #[test]
-fn a_deadlock_between_nodes_ends() -> TestResult {
+fn resolves_deadlock_across_nodes() -> TestResult {
     let cluster = Cluster::start(3);
     let mut client = cluster.node(3).connect()?;
     for (table, node) in [("a", 1), ("b", 3)] {
@@ -44,9 +44,10 @@ fn a_deadlock_between_nodes_ends() -> TestResult {
     let mut updates = 0;
     for statements in [[[a, b], [b, a]], [[a, alter_b], [b, alter_a]], [[a, "ALTER TABLE b ADD COLUMN y int"], [b, a]]]
     {
-        let ended = at_cross_purposes(&cluster, statements);
-        assert_eq!(ended.iter().flatten().collect::<Vec<_>>(), ["40P01"], "{statements:?}");
-        let committed = statements.iter().zip(&ended).filter(|(_, ended)| ended.is_none()).flat_map(|(both, _)| both);
+        let outcomes = run_interleaved(&cluster, statements);
+        assert_eq!(outcomes.iter().flatten().collect::<Vec<_>>(), ["40P01"], "{statements:?}");
+        let committed =
+            statements.iter().zip(&outcomes).filter(|(_, outcomes)| outcomes.is_none()).flat_map(|(both, _)| both);
         updates += committed.filter(|sql| sql.starts_with("UPDATE")).count();
     }
     let sum = client.query("SELECT a.n + b.n FROM a, b")?;

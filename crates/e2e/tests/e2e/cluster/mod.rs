@@ -8,7 +8,7 @@ mod bootstrap;
 mod deadlocks;
 mod disks;
 
-use atoll_e2e::bank::{TOTAL, Teller, open_at_nodes, settle};
+use atoll_e2e::bank::{TOTAL, Teller, create_in_cluster, wait_and_audit};
 use atoll_e2e::budget;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::rng::Rng;
@@ -21,7 +21,7 @@ type TestResult = Result<(), Box<dyn std::error::Error>>;
 const CLIENTS: i64 = 4;
 
 /// Runs transfers on any node that accepts the connection, and reconnects when the connection is lost.
-fn work(teller: &mut Teller, cluster: &Cluster, stop: &AtomicBool) -> Result<(), atoll_e2e::wire::Error> {
+fn run_teller(teller: &mut Teller, cluster: &Cluster, stop: &AtomicBool) -> Result<(), atoll_e2e::wire::Error> {
     while !stop.load(Ordering::Relaxed) {
         teller.work(cluster, stop)?;
         std::thread::sleep(Duration::from_millis(5));
@@ -30,7 +30,7 @@ fn work(teller: &mut Teller, cluster: &Cluster, stop: &AtomicBool) -> Result<(),
 }
 
 /// Runs `clients` threads for the duration `time`. Each thread receives its zero-based index and a stop flag.
-fn side_by_side<T: Send>(
+fn run_concurrently<T: Send>(
     clients: usize,
     time: Duration,
     work: impl Fn(usize, &AtomicBool) -> Result<T, atoll_e2e::wire::Error> + Sync,
@@ -46,25 +46,26 @@ fn side_by_side<T: Send>(
 
 /// Injects a fault while the workload runs, and keeps the workload running for a few more seconds. Returns the longest
 /// interval between two acknowledged writes of a separate probe client.
-fn through(
+fn run_with_fault(
     cluster: &Cluster,
     tellers: &mut [Teller],
-    happens: impl FnOnce() -> std::io::Result<()>,
+    inject_fault: impl FnOnce() -> std::io::Result<()>,
 ) -> Result<Duration, Box<dyn std::error::Error>> {
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let workers: Vec<_> = tellers.iter_mut().map(|t| scope.spawn(|| work(t, cluster, &stop))).collect();
+        let workers: Vec<_> = tellers.iter_mut().map(|t| scope.spawn(|| run_teller(t, cluster, &stop))).collect();
         let prober = scope.spawn(|| longest_gap(cluster, &stop));
         let stopped = &stop;
-        let readers: Vec<_> = (1..=cluster.size()).map(|id| scope.spawn(move || sums(cluster, id, stopped))).collect();
+        let readers: Vec<_> =
+            (1..=cluster.size()).map(|id| scope.spawn(move || check_sums(cluster, id, stopped))).collect();
         std::thread::sleep(Duration::from_millis(500));
-        let happened = happens();
+        let fault_result = inject_fault();
         std::thread::sleep(Duration::from_secs(4));
         stop.store(true, Ordering::Relaxed);
         for worker in workers {
             worker.join().expect("client thread should not panic")?;
         }
-        happened?;
+        fault_result?;
         let sums: Vec<usize> = readers
             .into_iter()
             .map(|reader| reader.join().expect("reader thread should not panic"))
@@ -76,21 +77,21 @@ fn through(
 
 /// Repeatedly sums all accounts on one node and checks that concurrent transfers never change the total. Returns the
 /// number of successful reads.
-fn sums(cluster: &Cluster, id: usize, stop: &AtomicBool) -> Result<usize, String> {
+fn check_sums(cluster: &Cluster, id: usize, stop: &AtomicBool) -> Result<usize, String> {
     let (mut seen, mut client) = (0, None);
     while !stop.load(Ordering::Relaxed) {
-        let now = match client.take() {
+        let connection = match client.take() {
             Some(client) => Ok(client),
             None => cluster.node(id).connect(),
         };
-        let read = now.and_then(|mut now| {
-            now.set_timeout(Duration::from_secs(5))?;
-            let sum = now.query("SELECT sum(balance) FROM accounts")?;
-            Ok((now, sum.scalar().map(str::to_owned)))
+        let read = connection.and_then(|mut connection| {
+            connection.set_timeout(Duration::from_secs(5))?;
+            let sum = connection.query("SELECT sum(balance) FROM accounts")?;
+            Ok((connection, sum.scalar().map(str::to_owned)))
         });
         match read {
-            Ok((now, sum)) if sum == Some(TOTAL.to_string()) => {
-                (seen, client) = (seen + 1, Some(now));
+            Ok((connection, sum)) if sum == Some(TOTAL.to_string()) => {
+                (seen, client) = (seen + 1, Some(connection));
             }
             Ok((_, sum)) => return Err(format!("node {id} read a sum of {sum:?} instead of {TOTAL}")),
             Err(_) => std::thread::sleep(Duration::from_millis(20)),
@@ -105,18 +106,18 @@ fn longest_gap(cluster: &Cluster, stop: &AtomicBool) -> Duration {
     let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
     let mut client = None;
     while !stop.load(Ordering::Relaxed) {
-        let now = match client.take() {
+        let connection = match client.take() {
             Some(client) => Ok(client),
             None => cluster.connect(),
         };
-        let written = now.and_then(|mut now| {
-            now.set_timeout(Duration::from_secs(5))?;
-            now.query("UPDATE probe SET n = n + 1 WHERE id = 1")?;
-            Ok(now)
+        let written = connection.and_then(|mut connection| {
+            connection.set_timeout(Duration::from_secs(5))?;
+            connection.query("UPDATE probe SET n = n + 1 WHERE id = 1")?;
+            Ok(connection)
         });
         match written {
-            Ok(now) => {
-                client = Some(now);
+            Ok(connection) => {
+                client = Some(connection);
                 longest = longest.max(last.elapsed());
                 last = Instant::now();
             }
@@ -127,7 +128,7 @@ fn longest_gap(cluster: &Cluster, stop: &AtomicBool) -> Duration {
 }
 
 #[test]
-fn any_node_takes_clients_and_shows_the_same() -> TestResult {
+fn every_node_accepts_clients_and_sees_same_data() -> TestResult {
     let cluster = Cluster::start(3);
     let sites = cluster.node(1).connect()?.query("SELECT name, node FROM atoll.sites ORDER BY node")?.rows;
     assert_eq!(sites.len(), 3, "{sites:?}");
@@ -153,7 +154,7 @@ fn any_node_takes_clients_and_shows_the_same() -> TestResult {
 
 /// Distributed commits get timestamps in commit order, whichever node runs them.
 #[test]
-fn commits_over_nodes_have_timestamps_in_their_order() -> TestResult {
+fn distributed_commit_timestamps_follow_commit_order() -> TestResult {
     let cluster = Cluster::start(3);
     cluster.connect()?.query("CREATE TABLE t (id int PRIMARY KEY)")?;
     let mut clients = (1..=3).map(|id| cluster.node(id).connect()).collect::<Result<Vec<_>, _>>()?;
@@ -186,7 +187,7 @@ fn commits_over_nodes_have_timestamps_in_their_order() -> TestResult {
 }
 
 #[test]
-fn tables_change_while_every_node_writes() -> TestResult {
+fn alters_table_while_every_node_writes() -> TestResult {
     let cluster = Cluster::start(3);
     cluster.node(2).connect()?.query("CREATE TABLE t (id serial PRIMARY KEY, at int NOT NULL)")?;
     let stop = AtomicBool::new(false);
@@ -230,14 +231,14 @@ fn tables_change_while_every_node_writes() -> TestResult {
 /// Parent and child rows are stored on different nodes, and all nodes insert and delete them concurrently. No child row
 /// may be orphaned.
 #[test]
-fn foreign_keys_hold_between_nodes() -> TestResult {
+fn foreign_keys_hold_across_nodes() -> TestResult {
     let cluster = Cluster::start(3);
     let mut client = cluster.node(1).connect()?;
     client.query("CREATE TABLE parents (id int PRIMARY KEY)")?;
     client.query("CREATE TABLE kept (id serial PRIMARY KEY, parent int NOT NULL REFERENCES parents)")?;
     client.query("CREATE TABLE gone (id serial PRIMARY KEY, parent int REFERENCES parents ON DELETE CASCADE)")?;
     client.query("CREATE INDEX ON kept (parent); CREATE INDEX ON gone (parent)")?;
-    let done = side_by_side(6, Duration::from_secs(4), |n, stop| {
+    let done = run_concurrently(6, Duration::from_secs(4), |n, stop| {
         let node = 1 + n % 3;
         let (mut client, mut rng) = (cluster.node(node).connect()?, Rng::new(node as u64));
         let mut done = [0, 0];
@@ -260,7 +261,7 @@ fn foreign_keys_hold_between_nodes() -> TestResult {
         Ok(done)
     })?;
     println!("successful and failed statements per client: {done:?}");
-    assert!(done.iter().all(|[done, _]| *done > 10) && done.iter().any(|[_, refused]| *refused > 0), "{done:?}");
+    assert!(done.iter().all(|[done, _]| *done > 10) && done.iter().any(|[_, error]| *error > 0), "{done:?}");
     for table in ["kept", "gone"] {
         let orphans = format!("SELECT count(*) FROM {table} WHERE parent NOT IN (SELECT id FROM parents)");
         assert_eq!(client.query(&orphans)?.scalar(), Some("0"), "{table}");
@@ -270,12 +271,12 @@ fn foreign_keys_hold_between_nodes() -> TestResult {
 
 /// Covers statements that find their rows on one replica but lock them on another replica first.
 #[test]
-fn no_update_is_lost_between_copies() -> TestResult {
+fn no_lost_updates_across_replicas() -> TestResult {
     let cluster = Cluster::start(3);
     let mut client = cluster.node(1).connect()?;
     client.query("CREATE TABLE counters (id int PRIMARY KEY, n int) WITH (replicas = 2)")?;
     client.query("INSERT INTO counters VALUES (1, 0), (2, 0)")?;
-    let done = side_by_side(3, Duration::from_secs(3), |n, stop| {
+    let done = run_concurrently(3, Duration::from_secs(3), |n, stop| {
         let (mut client, mut done) = (cluster.node(1 + n).connect()?, 0);
         while !stop.load(Ordering::Relaxed) {
             match client.query("UPDATE counters SET n = n + 1 WHERE n >= 0 RETURNING n") {
@@ -296,7 +297,7 @@ fn no_update_is_lost_between_copies() -> TestResult {
 
 /// A node is added, receives its share of the data and is removed again. No concurrent write may fail.
 #[test]
-fn data_moves_to_a_new_node_and_away_from_it() -> TestResult {
+fn data_moves_to_added_node_and_off_removed_node() -> TestResult {
     let mut cluster = Cluster::start(3);
     let mut client = cluster.node(1).connect()?;
     client.query("CREATE TABLE t (id int PRIMARY KEY, n int NOT NULL) WITH (fragments = 12)")?;
@@ -306,7 +307,7 @@ fn data_moves_to_a_new_node_and_away_from_it() -> TestResult {
         .query(&format!("ADD NODE '{}'", cluster.node(4).peers_address()))
         .expect_err("node should already be a member");
     assert_eq!(again.sqlstate(), Some("42710"), "{again}");
-    let at_each = "SELECT coalesce(sum(CASE WHEN s.node = 4 THEN 1 ELSE 0 END), 0), count(*)
+    let placement_sql = "SELECT coalesce(sum(CASE WHEN s.node = 4 THEN 1 ELSE 0 END), 0), count(*)
                    FROM atoll.replicas r JOIN atoll.sites s ON s.name = r.site WHERE r.table_name = 't'";
     let stop = AtomicBool::new(false);
     let updates = std::thread::scope(|scope| {
@@ -324,7 +325,7 @@ fn data_moves_to_a_new_node_and_away_from_it() -> TestResult {
             let mut client = cluster.node(2).connect()?;
             let began = Instant::now();
             client.query("REBALANCE")?;
-            let there = client.query(at_each)?.rows;
+            let there = client.query(placement_sql)?.rows;
             println!("rebalanced after {:?}: {there:?} fragments on node 4", began.elapsed());
             assert_eq!(there, [[Some("3".to_owned()), Some("12".to_owned())]]);
             client.query("REMOVE NODE 4")?;
@@ -342,16 +343,16 @@ fn data_moves_to_a_new_node_and_away_from_it() -> TestResult {
     let sum = client.query("SELECT sum(n), count(*) FROM t")?.rows;
     assert_eq!(sum, [vec![Some(updates.iter().sum::<usize>().to_string()), Some("30000".to_owned())]]);
     // The removed node's process is still running.
-    cluster.says(4, &["was removed from the cluster"])?;
-    let refused = cluster.node(4).connect().expect_err("removed node should reject connections");
-    assert!(refused.to_string().contains("is no longer a member of the cluster"), "{refused}");
+    cluster.wait_for_log_line(4, &["was removed from the cluster"])?;
+    let error = cluster.node(4).connect().expect_err("removed node should reject connections");
+    assert!(error.to_string().contains("is no longer a member of the cluster"), "{error}");
     Ok(())
 }
 
 /// Without a majority, a node keeps serving the data that only it stores, and returns an error for other data. Its
 /// writes are preserved when the other nodes return.
 #[test]
-fn a_node_left_alone_serves_what_only_it_has() -> TestResult {
+fn minority_node_serves_data_that_only_it_stores() -> TestResult {
     let mut cluster = Cluster::start(3);
     let mut client = cluster.node(1).connect()?;
     client.query("CREATE TABLE t (id int PRIMARY KEY, n int NOT NULL) WITH (fragments = 12)")?;
@@ -362,8 +363,8 @@ fn a_node_left_alone_serves_what_only_it_has() -> TestResult {
     std::thread::sleep(Duration::from_secs(3));
     [2, 3].into_iter().for_each(|id| cluster.kill(id));
     cluster.eventually("the node enters minority mode", |client| {
-        let refused = client.query("CREATE TABLE u (id int)").expect_err("DDL should require a majority");
-        Ok(refused.to_string().contains("cannot change the catalog or sequences"))
+        let error = client.query("CREATE TABLE u (id int)").expect_err("DDL should require a majority");
+        Ok(error.to_string().contains("cannot change the catalog or sequences"))
     })?;
 
     let (mut served, began) = (0, Instant::now());
@@ -382,9 +383,9 @@ fn a_node_left_alone_serves_what_only_it_has() -> TestResult {
     }
     println!("the isolated node wrote {served} of 400 rows in {:?}", began.elapsed());
     assert!((50..300).contains(&served), "{served}");
-    for whole in ["SELECT count(*) FROM t", "SELECT id FROM copied"] {
-        let error = client.query(whole).expect_err("read should fail because other nodes may have changed the data");
-        assert_eq!(error.sqlstate(), Some("08006"), "{whole}: {error}");
+    for sql in ["SELECT count(*) FROM t", "SELECT id FROM copied"] {
+        let error = client.query(sql).expect_err("read should fail because other nodes may have changed the data");
+        assert_eq!(error.sqlstate(), Some("08006"), "{sql}: {error}");
     }
 
     [2, 3].into_iter().try_for_each(|id| cluster.launch(id))?;
@@ -398,7 +399,7 @@ fn a_node_left_alone_serves_what_only_it_has() -> TestResult {
 
 /// Runs DDL on one node, inserts on the next, and updates and joins the distributed table on the third. Each node takes
 /// every role in turn.
-fn work_together(cluster: &Cluster) -> TestResult {
+fn exercise_all_nodes(cluster: &Cluster) -> TestResult {
     let mut clients = (1..=3).map(|id| cluster.node(id).connect()).collect::<Result<Vec<_>, _>>()?;
     for _ in 0..clients.len() {
         clients[0].query("CREATE TABLE parts (id int PRIMARY KEY, n int) WITH (fragments = 6)")?;
@@ -418,10 +419,10 @@ fn work_together(cluster: &Cluster) -> TestResult {
 /// open. Each loses at most the statement that was running when the coordinator changed. If `ATOLL_TEST_EARLIER` is
 /// set, all nodes start with the version that it names.
 #[test]
-fn nodes_are_restarted_in_turn() -> TestResult {
+fn rolling_restart_keeps_sessions_open() -> TestResult {
     let mut cluster = Cluster::start_earlier(3);
-    let copies = "fragments = 1, replicas = 3, replication = 'all', on_replica_down = 'catch_up'";
-    cluster.connect()?.query(&format!("CREATE TABLE probe (id int PRIMARY KEY, n bigint) WITH ({copies})"))?;
+    let options = "fragments = 1, replicas = 3, replication = 'all', on_replica_down = 'catch_up'";
+    cluster.connect()?.query(&format!("CREATE TABLE probe (id int PRIMARY KEY, n bigint) WITH ({options})"))?;
     cluster.connect()?.query("INSERT INTO probe VALUES (1, 0)")?;
     for id in 1..=cluster.size() {
         let others: Vec<usize> = (1..=cluster.size()).filter(|other| *other != id).collect();
@@ -453,7 +454,7 @@ fn nodes_are_restarted_in_turn() -> TestResult {
             Ok::<_, Box<dyn std::error::Error>>(written?)
         })?;
         println!("restarted node {id}; writes and longest pause on the other nodes: {written:?}");
-        work_together(&cluster)?;
+        exercise_all_nodes(&cluster)?;
     }
     Ok(())
 }
@@ -461,11 +462,11 @@ fn nodes_are_restarted_in_turn() -> TestResult {
 /// Removing a permanently failed node recreates its replicas on other nodes. The removal is rejected while the node has
 /// the only replica of any fragment.
 #[test]
-fn a_node_that_is_gone_for_good_is_removed() -> TestResult {
+fn removes_permanently_failed_node() -> TestResult {
     let mut cluster = Cluster::start(3);
     let mut client = cluster.node(1).connect()?;
-    let copies = "fragments = 6, replicas = 2, replication = 'all', on_replica_down = 'catch_up'";
-    client.query(&format!("CREATE TABLE copied (id int PRIMARY KEY) PARTITION BY HASH (id) WITH ({copies})"))?;
+    let options = "fragments = 6, replicas = 2, replication = 'all', on_replica_down = 'catch_up'";
+    client.query(&format!("CREATE TABLE copied (id int PRIMARY KEY) PARTITION BY HASH (id) WITH ({options})"))?;
     client.query("INSERT INTO copied SELECT generate_series(1, 1000)")?;
     let site = client.query("SELECT name FROM atoll.sites WHERE node = 3")?;
     let site = site.scalar().ok_or("node has no site")?.to_owned();
@@ -474,8 +475,8 @@ fn a_node_that_is_gone_for_good_is_removed() -> TestResult {
     cluster.eventually("the node is reported as down", |client| {
         Ok(client.query("SELECT state FROM atoll.nodes WHERE node = 3")?.scalar() == Some("down"))
     })?;
-    let refused = client.query("REMOVE NODE 3").expect_err("node has the only replica of a table");
-    println!("{refused}");
+    let error = client.query("REMOVE NODE 3").expect_err("node has the only replica of a table");
+    println!("{error}");
     client.query("DROP TABLE single")?;
     // New tables do not depend on the failed node.
     client.query("CREATE TABLE made_meanwhile (id int)")?;
@@ -490,7 +491,7 @@ fn a_node_that_is_gone_for_good_is_removed() -> TestResult {
     assert_eq!(client.query("SELECT count(*), sum(id) FROM copied")?.rows[0][1].as_deref(), Some("500500"));
     assert_eq!(client.query("SELECT site, problem FROM atoll.in_doubt")?.rows, Vec::<Vec<_>>::new());
     // A new machine can reuse the node ID.
-    cluster.begin_anew(3)?;
+    cluster.restart_empty(3)?;
     client.query("REBALANCE")?;
     let there = "SELECT count(*) > 0 FROM atoll.replicas r JOIN atoll.sites s ON s.name = r.site WHERE s.node = 3";
     assert_eq!(client.query(there)?.scalar(), Some("t"));
@@ -498,13 +499,13 @@ fn a_node_that_is_gone_for_good_is_removed() -> TestResult {
 }
 
 #[test]
-fn nodes_may_die_under_load() -> TestResult {
+fn survives_node_crashes_under_load() -> TestResult {
     let seed = std::env::var("ATOLL_CLUSTER_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or_else(Rng::fresh_seed);
     println!("seed {seed}");
     let mut rng = Rng::new(seed);
     let mut cluster = Cluster::start(3);
-    open_at_nodes(&cluster, CLIENTS)?;
-    make_probe(&cluster)?;
+    create_in_cluster(&cluster, CLIENTS)?;
+    create_probe_table(&cluster)?;
     let mut tellers: Vec<Teller> = (0..CLIENTS).map(|n| Teller::new(n, seed)).collect();
     let (began, time, mut round) = (Instant::now(), budget("ATOLL_CLUSTER_SECONDS", 45), 0);
     while round < 3 || began.elapsed() < time {
@@ -512,14 +513,14 @@ fn nodes_may_die_under_load() -> TestResult {
         let coordinator = cluster.coordinator()?;
         // Kill the coordinator in every other round.
         let victim = if round % 2 == 1 { coordinator } else { rng.between(1, 3) as usize };
-        let gap = through(&cluster, &mut tellers, || cluster.signal(victim, "-KILL"))?;
+        let gap = run_with_fault(&cluster, &mut tellers, || cluster.signal(victim, "-KILL"))?;
         println!("round {round}: killed node {victim} (coordinator: {coordinator}); writes stalled for {gap:?}");
         cluster.kill(victim);
         cluster.eventually("writes resume", |client| {
             client.query("UPDATE probe SET n = n + 1 WHERE id = 1").map(|_| true)
         })?;
         cluster.restart(victim)?;
-        settle(&cluster, &tellers)?;
+        wait_and_audit(&cluster, &tellers)?;
     }
     let acknowledged: usize = tellers.iter().map(Teller::acknowledged).sum();
     println!("{round} nodes killed, {acknowledged} transfers acknowledged");
@@ -528,42 +529,42 @@ fn nodes_may_die_under_load() -> TestResult {
 }
 
 #[test]
-fn nodes_that_stood_still_change_nothing_when_they_go_on() -> TestResult {
+fn paused_nodes_are_fenced_when_they_resume() -> TestResult {
     let cluster = Cluster::start(3);
-    open_at_nodes(&cluster, CLIENTS)?;
-    make_probe(&cluster)?;
+    create_in_cluster(&cluster, CLIENTS)?;
+    create_probe_table(&cluster)?;
     let mut tellers: Vec<Teller> = (0..CLIENTS).map(|n| Teller::new(n, 7)).collect();
     for others in [0, 1] {
         let coordinator = cluster.coordinator()?;
         let victim = 1 + (coordinator - 1 + others) % 3;
-        let gap = through(&cluster, &mut tellers, || {
+        let gap = run_with_fault(&cluster, &mut tellers, || {
             cluster.signal(victim, "-STOP")?;
             std::thread::sleep(Duration::from_secs(3));
             cluster.signal(victim, "-CONT")
         })?;
         println!("paused node {victim} for 3 s (coordinator: {coordinator}); writes stalled for {gap:?}");
-        settle(&cluster, &tellers)?;
+        wait_and_audit(&cluster, &tellers)?;
     }
     Ok(())
 }
 
 #[test]
-fn all_nodes_may_die_at_once() -> TestResult {
+fn survives_simultaneous_crash_of_all_nodes() -> TestResult {
     let mut cluster = Cluster::start(3);
-    open_at_nodes(&cluster, CLIENTS)?;
-    make_probe(&cluster)?;
+    create_in_cluster(&cluster, CLIENTS)?;
+    create_probe_table(&cluster)?;
     let mut tellers: Vec<Teller> = (0..CLIENTS).map(|n| Teller::new(n, 11)).collect();
-    through(&cluster, &mut tellers, || (1..=3).try_for_each(|id| cluster.signal(id, "-KILL")))?;
+    run_with_fault(&cluster, &mut tellers, || (1..=3).try_for_each(|id| cluster.signal(id, "-KILL")))?;
     (1..=3).for_each(|id| cluster.kill(id));
     // Launch the nodes without waiting for each, because a single node cannot serve clients without a majority.
     (1..=3).try_for_each(|id| cluster.launch(id))?;
-    Ok(settle(&cluster, &tellers)?)
+    Ok(wait_and_audit(&cluster, &tellers)?)
 }
 
-fn make_probe(cluster: &Cluster) -> TestResult {
+fn create_probe_table(cluster: &Cluster) -> TestResult {
     let mut client = cluster.connect()?;
-    let copies = "sites = 's1, s2, s3', replication = 'all', on_replica_down = 'catch_up'";
-    client.query(&format!("CREATE TABLE probe (id int PRIMARY KEY, n bigint) WITH ({copies})"))?;
+    let options = "sites = 's1, s2, s3', replication = 'all', on_replica_down = 'catch_up'";
+    client.query(&format!("CREATE TABLE probe (id int PRIMARY KEY, n bigint) WITH ({options})"))?;
     client.query("INSERT INTO probe VALUES (1, 0)")?;
     Ok(())
 }

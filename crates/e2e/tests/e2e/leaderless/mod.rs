@@ -4,38 +4,38 @@
 
 mod columns;
 mod nodes;
-mod refusals;
+mod rejections;
 mod statements;
 
-use atoll_e2e::asking::{connect, refused, rows, run};
-use atoll_e2e::cluster::PATIENCE;
+use atoll_e2e::cluster::CLUSTER_TIMEOUT;
 use atoll_e2e::server::Atoll;
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
-const NOTHING: [&str; 0] = [];
+const NO_ROWS: [&str; 0] = [];
 
 /// Table options for a leaderless replica on each of three sites. The names are the default site names of a three-node
 /// cluster.
-const THREE: &str = "sites = 'main, node2, node3', replication = 'leaderless'";
+const THREE_REPLICAS: &str = "sites = 'main, node2, node3', replication = 'leaderless'";
 
 /// Polls until the result equals `expected`, and panics on timeout.
 #[track_caller]
-fn until<T: PartialEq<E> + Debug, E: Debug>(what: &str, expected: E, mut ask: impl FnMut() -> T) {
+fn poll_until_eq<T: PartialEq<E> + Debug, E: Debug>(description: &str, expected: E, mut poll: impl FnMut() -> T) {
     let began = Instant::now();
     loop {
-        let found = ask();
+        let found = poll();
         if found == expected {
             return;
         }
-        assert!(began.elapsed() < PATIENCE, "{what}: expected {expected:?}, got {found:?}");
+        assert!(began.elapsed() < CLUSTER_TIMEOUT, "{description}: expected {expected:?}, got {found:?}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
 /// Returns a query for the replicas of `table` that have not caught up.
-fn behind(table: &str) -> String {
+fn lagging_replicas_sql(table: &str) -> String {
     format!(
         "SELECT fragment, site, role, reachable, clock FROM atoll.leaderless_copies \
          WHERE table_name = '{table}' AND NOT (reachable AND in_sync AND role <> 'joining')"
@@ -43,28 +43,28 @@ fn behind(table: &str) -> String {
 }
 
 /// Returns a query for the replicas of `table` that have tombstones, and their tombstone counts.
-fn tombstones(table: &str) -> String {
+fn tombstones_sql(table: &str) -> String {
     format!("SELECT site, tombstones FROM atoll.tombstones WHERE table_name = '{table}' AND tombstones > 0 ORDER BY 1")
 }
 
 /// Returns the problems in the output of VERIFY, without the summary rows.
-fn findings(answer: Vec<String>) -> Vec<String> {
-    assert!(!answer.is_empty(), "VERIFY returned no rows");
-    answer.into_iter().filter(|row| !row.contains(",summary,")).collect()
+fn findings(output: Vec<String>) -> Vec<String> {
+    assert!(!output.is_empty(), "VERIFY returned no rows");
+    output.into_iter().filter(|row| !row.contains(",summary,")).collect()
 }
 
-/// A standalone server with the sites in [`THREE`], and a session on it.
-struct Alone {
+/// A standalone server with the sites in [`THREE_REPLICAS`], and a session on it.
+struct Standalone {
     atoll: Atoll,
     client: Client,
 }
 
-impl Alone {
+impl Standalone {
     fn start() -> Self {
         let atoll = Atoll::start();
-        let mut alone = Alone { client: connect(&atoll), atoll };
-        alone.run("CREATE SITE node2; CREATE SITE node3");
-        alone
+        let mut server = Standalone { client: connect(&atoll), atoll };
+        server.run("CREATE SITE node2; CREATE SITE node3");
+        server
     }
 
     fn run(&mut self, sql: &str) {
@@ -76,14 +76,14 @@ impl Alone {
     }
 
     /// Runs a statement that must fail and returns its SQLSTATE.
-    fn refused(&mut self, sql: &str) -> String {
-        refused(&mut self.client, sql).0
+    fn error_sqlstate(&mut self, sql: &str) -> String {
+        expect_sql_error(&mut self.client, sql).0
     }
 
     /// Waits until all replicas of `table` have caught up, then verifies that they are identical.
     #[track_caller]
-    fn settle(&mut self, table: &str) {
-        until(table, NOTHING, || self.rows(&behind(table)));
-        assert_eq!(findings(self.rows(&format!("VERIFY TABLE {table}"))), NOTHING);
+    fn await_convergence(&mut self, table: &str) {
+        poll_until_eq(table, NO_ROWS, || self.rows(&lagging_replicas_sql(table)));
+        assert_eq!(findings(self.rows(&format!("VERIFY TABLE {table}"))), NO_ROWS);
     }
 }

@@ -3,12 +3,12 @@
 //!
 //! Invariant: until an operator accepts a data loss, a statement either returns every acknowledged row or fails.
 
-use super::{Bed, Case, NOTHING, UNWELL, each, findings, until};
-use atoll_e2e::asking::{connect, refused, rows, run};
+use super::{Case, GroupFixture, NO_ROWS, UNHEALTHY_MEMBERS_SQL, findings, poll_until_eq, run_cases};
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::members::Host;
 use atoll_e2e::server::{Atoll, Server as _};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
@@ -23,18 +23,18 @@ const CASES: &[Case] = &[
 
 #[test]
 fn at_postgresql() {
-    each(&Host::postgresql(), CASES);
+    run_cases(&Host::postgresql(), CASES);
 }
 
 const IDS: &str = "SELECT id FROM t ORDER BY id";
 
-impl Bed<'_> {
+impl GroupFixture<'_> {
     /// Creates a group of three and a table `t` on it that contains the row 1.
-    fn one_row(&mut self) {
-        self.three();
+    fn create_table_with_one_row(&mut self) {
+        self.create_group_of_three();
         self.run("CREATE TABLE t (id int PRIMARY KEY) TABLESPACE g");
         self.run("INSERT INTO t VALUES (1)");
-        self.settle();
+        self.await_convergence();
     }
 
     fn stop(&mut self) {
@@ -49,13 +49,13 @@ impl Bed<'_> {
     /// Backs up member `n`'s database. Atoll must not be connected to it.
     fn back_up_member(&self, n: usize) {
         let database = &self.members[n - 1].database;
-        self.host.ask_server(&format!("CREATE DATABASE {database}_backup TEMPLATE {database}"));
+        self.host.query_server(&format!("CREATE DATABASE {database}_backup TEMPLATE {database}"));
     }
 
     fn restore_member(&self, n: usize) {
         let database = &self.members[n - 1].database;
-        self.host.ask_server(&format!("DROP DATABASE {database} WITH (FORCE)"));
-        self.host.ask_server(&format!("CREATE DATABASE {database} TEMPLATE {database}_backup"));
+        self.host.query_server(&format!("DROP DATABASE {database} WITH (FORCE)"));
+        self.host.query_server(&format!("CREATE DATABASE {database} TEMPLATE {database}_backup"));
     }
 
     fn back_up_directory(&self) -> TempDir {
@@ -71,13 +71,13 @@ impl Bed<'_> {
 
     /// Waits until the group reports a problem that contains `words`.
     #[track_caller]
-    fn reports(&mut self, words: &str) {
-        until(["g"], || self.rows(&format!("SELECT name FROM atoll.groups WHERE problem LIKE '%{words}%'")));
+    fn await_problem(&mut self, words: &str) {
+        poll_until_eq(["g"], || self.rows(&format!("SELECT name FROM atoll.groups WHERE problem LIKE '%{words}%'")));
     }
 
     #[track_caller]
-    fn opens(&mut self) {
-        until(["-"], || self.rows("SELECT problem FROM atoll.groups"));
+    fn await_available(&mut self) {
+        poll_until_eq(["-"], || self.rows("SELECT problem FROM atoll.groups"));
     }
 }
 
@@ -87,117 +87,117 @@ fn copy_directory(from: &Path, to: &Path) {
 }
 
 /// Commits the row 2 and the table `later` on `m1` and `m2`. Then `m1` goes down, and `m2` is restored without them.
-fn lose_a_commit(bed: &mut Bed) {
-    bed.one_row();
-    bed.stop();
-    bed.back_up_member(2);
-    bed.start();
-    bed.settle();
-    bed.down(3);
-    bed.run("INSERT INTO t VALUES (2)");
-    bed.run("CREATE TABLE later (id int PRIMARY KEY) TABLESPACE g");
-    bed.stop();
-    bed.members[0].way.break_now();
-    bed.restore_member(2);
-    bed.up(3);
-    bed.start();
-    bed.reports("\"m2\" has lost data");
+fn lose_a_commit(fixture: &mut GroupFixture) {
+    fixture.create_table_with_one_row();
+    fixture.stop();
+    fixture.back_up_member(2);
+    fixture.start();
+    fixture.await_convergence();
+    fixture.take_down(3);
+    fixture.run("INSERT INTO t VALUES (2)");
+    fixture.run("CREATE TABLE later (id int PRIMARY KEY) TABLESPACE g");
+    fixture.stop();
+    fixture.members[0].forwarder.break_now();
+    fixture.restore_member(2);
+    fixture.bring_up(3);
+    fixture.start();
+    fixture.await_problem("\"m2\" has lost data");
 }
 
-fn restored_member(bed: &mut Bed) {
-    lose_a_commit(bed);
-    bed.up(1);
-    bed.opens();
-    assert_eq!(bed.rows(IDS), ["1", "2"]);
-    bed.settle();
+fn restored_member(fixture: &mut GroupFixture) {
+    lose_a_commit(fixture);
+    fixture.bring_up(1);
+    fixture.await_available();
+    assert_eq!(fixture.rows(IDS), ["1", "2"]);
+    fixture.await_convergence();
 }
 
-fn accepted_loss(bed: &mut Bed) {
-    lose_a_commit(bed);
-    bed.run("ACCEPT DATA LOSS FOR FRAGMENT t");
-    bed.opens();
-    bed.run("INSERT INTO t VALUES (3)");
-    bed.run("INSERT INTO later VALUES (1)");
+fn accepted_loss(fixture: &mut GroupFixture) {
+    lose_a_commit(fixture);
+    fixture.run("ACCEPT DATA LOSS FOR FRAGMENT t");
+    fixture.await_available();
+    fixture.run("INSERT INTO t VALUES (3)");
+    fixture.run("INSERT INTO later VALUES (1)");
     // The member that has the discarded commit is rebuilt.
-    bed.up(1);
-    bed.settle();
-    assert_eq!(bed.rows(IDS), ["1", "3"]);
+    fixture.bring_up(1);
+    fixture.await_convergence();
+    assert_eq!(fixture.rows(IDS), ["1", "3"]);
 }
 
-fn conflict(bed: &mut Bed) {
-    bed.one_row();
-    bed.stop();
-    let backup = bed.back_up_directory();
-    (2..=3).for_each(|n| bed.back_up_member(n));
-    bed.start();
-    bed.run("INSERT INTO t VALUES (2), (4)");
-    bed.settle();
-    bed.stop();
+fn conflict(fixture: &mut GroupFixture) {
+    fixture.create_table_with_one_row();
+    fixture.stop();
+    let backup = fixture.back_up_directory();
+    (2..=3).for_each(|n| fixture.back_up_member(n));
+    fixture.start();
+    fixture.run("INSERT INTO t VALUES (2), (4)");
+    fixture.await_convergence();
+    fixture.stop();
 
     // No reachable member or file has a record of the second commit.
-    bed.members[0].way.break_now();
-    bed.restore_directory(&backup);
-    (2..=3).for_each(|n| bed.restore_member(n));
+    fixture.members[0].forwarder.break_now();
+    fixture.restore_directory(&backup);
+    (2..=3).for_each(|n| fixture.restore_member(n));
     // The first start reuses an incarnation number that `m1` has already seen. The second start makes the new log the
     // most recent one.
-    bed.start();
-    bed.stop();
-    bed.start();
-    bed.run("INSERT INTO t VALUES (3)");
-    bed.up(1);
-    bed.reports("\"m1\" has committed transactions");
-    assert_eq!(bed.refused(IDS), "08006");
-    assert_eq!(bed.behind(1, &format!("SELECT count(*) FROM {}", bed.fragments(1)[0])), ["3"]);
+    fixture.start();
+    fixture.stop();
+    fixture.start();
+    fixture.run("INSERT INTO t VALUES (3)");
+    fixture.bring_up(1);
+    fixture.await_problem("\"m1\" has committed transactions");
+    assert_eq!(fixture.error_sqlstate(IDS), "08006");
+    assert_eq!(fixture.query_member(1, &format!("SELECT count(*) FROM {}", fixture.fragments(1)[0])), ["3"]);
 
-    bed.stop();
-    bed.start();
-    bed.reports("\"m1\" has committed transactions");
-    bed.run("ACCEPT DATA LOSS FOR FRAGMENT t");
-    bed.opens();
-    bed.settle();
-    assert_eq!(bed.rows(IDS), ["1", "3"]);
+    fixture.stop();
+    fixture.start();
+    fixture.await_problem("\"m1\" has committed transactions");
+    fixture.run("ACCEPT DATA LOSS FOR FRAGMENT t");
+    fixture.await_available();
+    fixture.await_convergence();
+    assert_eq!(fixture.rows(IDS), ["1", "3"]);
 }
 
-fn restored_directory(bed: &mut Bed) {
-    bed.one_row();
-    bed.stop();
-    let backup = bed.back_up_directory();
+fn restored_directory(fixture: &mut GroupFixture) {
+    fixture.create_table_with_one_row();
+    fixture.stop();
+    let backup = fixture.back_up_directory();
     for id in 2..=3 {
-        bed.start();
-        bed.run(&format!("INSERT INTO t VALUES ({id})"));
-        bed.stop();
+        fixture.start();
+        fixture.run(&format!("INSERT INTO t VALUES ({id})"));
+        fixture.stop();
     }
-    bed.restore_directory(&backup);
-    bed.start();
-    bed.opens();
-    assert_eq!(bed.rows(IDS), ["1", "2", "3"]);
+    fixture.restore_directory(&backup);
+    fixture.start();
+    fixture.await_available();
+    assert_eq!(fixture.rows(IDS), ["1", "2", "3"]);
 
-    bed.run("ALTER TABLE t ADD n int");
-    bed.settle();
-    bed.stop();
-    bed.restore_directory(&backup);
-    bed.start();
-    bed.reports("newer definition of table \"t\"");
-    assert_eq!(bed.refused("INSERT INTO t VALUES (4)"), "08006");
-    bed.run("ACCEPT DATA LOSS FOR FRAGMENT t");
-    bed.opens();
-    bed.run("INSERT INTO t VALUES (4)");
-    bed.settle();
-    assert_eq!(bed.rows(IDS), ["1", "2", "3", "4"]);
+    fixture.run("ALTER TABLE t ADD n int");
+    fixture.await_convergence();
+    fixture.stop();
+    fixture.restore_directory(&backup);
+    fixture.start();
+    fixture.await_problem("newer definition of table \"t\"");
+    assert_eq!(fixture.error_sqlstate("INSERT INTO t VALUES (4)"), "08006");
+    fixture.run("ACCEPT DATA LOSS FOR FRAGMENT t");
+    fixture.await_available();
+    fixture.run("INSERT INTO t VALUES (4)");
+    fixture.await_convergence();
+    assert_eq!(fixture.rows(IDS), ["1", "2", "3", "4"]);
 }
 
-fn rebuilt_on_request(bed: &mut Bed) {
-    bed.one_row();
+fn rebuilt_on_request(fixture: &mut GroupFixture) {
+    fixture.create_table_with_one_row();
     let summary = "t,-,-,summary,-,3,1 fragment, 3 copies looked at, 3 rows compared, 0 findings";
-    assert_eq!(bed.rows("VERIFY TABLE t"), [summary]);
-    bed.behind(2, &format!("DELETE FROM {}", bed.fragments(2)[0]));
-    assert_eq!(findings(&mut bed.client).len(), 1);
-    bed.run("REBUILD FRAGMENT t AT m2");
-    assert_eq!(bed.rows("VERIFY TABLE t"), [summary]);
+    assert_eq!(fixture.rows("VERIFY TABLE t"), [summary]);
+    fixture.query_member(2, &format!("DELETE FROM {}", fixture.fragments(2)[0]));
+    assert_eq!(findings(&mut fixture.client).len(), 1);
+    fixture.run("REBUILD FRAGMENT t AT m2");
+    assert_eq!(fixture.rows("VERIFY TABLE t"), [summary]);
 }
 
 #[test]
-fn a_row_must_fit_every_member() {
+fn row_must_fit_packet_limit_of_every_member() {
     let start = |_| MariaDb::start(&["innodb-flush-log-at-trx-commit=1"]).expect("MariaDB should start");
     let mut servers = [(); 2].map(start);
     let set_limit = |server: &MariaDb, megabytes: usize| {
@@ -214,26 +214,26 @@ fn a_row_must_fit_every_member() {
     }
     run(&mut client, "CREATE SITE g ENGINE quorum OPTIONS (members 'm1, m2, m3', patience '5s')");
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, body text) TABLESPACE g");
-    until(NOTHING, || rows(&mut client, UNWELL));
+    poll_until_eq(NO_ROWS, || rows(&mut client, UNHEALTHY_MEMBERS_SQL));
 
     let insert = "INSERT INTO t VALUES (1, repeat('x', 2000000))";
-    let (sqlstate, message) = refused(&mut client, insert);
+    let (sqlstate, message) = expect_sql_error(&mut client, insert);
     assert!(sqlstate == "54000" && message.contains("member \"m2\""), "{sqlstate}: {message}");
     // The followers' open connections keep the low limit, and must be replaced.
     set_limit(&servers[1], 16);
     run(&mut client, insert);
-    until(NOTHING, || rows(&mut client, UNWELL));
-    assert_eq!(findings(&mut client), NOTHING);
+    poll_until_eq(NO_ROWS, || rows(&mut client, UNHEALTHY_MEMBERS_SQL));
+    assert_eq!(findings(&mut client), NO_ROWS);
 }
 
 #[test]
-fn the_members_of_removed_and_drained_nodes_are_replaced() -> Result<(), Box<dyn std::error::Error>> {
+fn replaces_members_on_removed_and_drained_nodes() -> Result<(), Box<dyn std::error::Error>> {
     let nodes = "SELECT s.node FROM atoll.group_members m JOIN atoll.sites s ON s.name = m.member ORDER BY 1";
     let mut cluster = Cluster::start(3);
     let mut client = cluster.node(1).connect()?;
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY) WITH (replication = 'quorum')");
     run(&mut client, "INSERT INTO t SELECT generate_series(1, 100)");
-    let (sqlstate, message) = refused(&mut client, "DRAIN NODE 3");
+    let (sqlstate, message) = expect_sql_error(&mut client, "DRAIN NODE 3");
     assert!(sqlstate == "55000" && message.contains("replica group"), "{sqlstate}: {message}");
 
     cluster.add()?;

@@ -3,9 +3,9 @@
 
 mod mock;
 
-use atoll_e2e::asking::{connect, refused, rows, run};
-use atoll_e2e::http::{Answer, request};
+use atoll_e2e::http::{HttpResponse, request};
 use atoll_e2e::server::Atoll;
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use mock::{Fault, MockS3};
 use std::io;
 use std::time::{Duration, Instant};
@@ -33,19 +33,24 @@ fn content(length: usize) -> Vec<u8> {
 
 /// Uploads a blob and returns its ID.
 fn upload(atoll: &Atoll, bytes: &[u8]) -> io::Result<String> {
-    let answer = request(atoll.http_address(), &["POST /blobs", "Content-Type: image/png"], bytes)?;
-    assert_eq!(answer.status, 201, "{}", String::from_utf8_lossy(&answer.body));
-    answer.field("id").ok_or_else(|| io::Error::other("the response has no id"))
+    let response = request(atoll.http_address(), &["POST /blobs", "Content-Type: image/png"], bytes)?;
+    assert_eq!(response.status, 201, "{}", String::from_utf8_lossy(&response.body));
+    response.field("id").ok_or_else(|| io::Error::other("the response has no id"))
 }
 
-fn download(atoll: &Atoll, id: &str) -> io::Result<Answer> {
+fn download(atoll: &Atoll, id: &str) -> io::Result<HttpResponse> {
     request(atoll.http_address(), &[&format!("GET /blobs/{id}")], &[])
 }
 
 fn round_trip(atoll: &Atoll, length: usize) -> TestResult {
     let bytes = content(length);
-    let answer = download(atoll, &upload(atoll, &bytes)?)?;
-    assert!(answer.status == 200 && answer.body == bytes, "status {}, {} bytes", answer.status, answer.body.len());
+    let response = download(atoll, &upload(atoll, &bytes)?)?;
+    assert!(
+        response.status == 200 && response.body == bytes,
+        "status {}, {} bytes",
+        response.status,
+        response.body.len()
+    );
     Ok(())
 }
 
@@ -82,7 +87,7 @@ fn transient_failures_are_retried() -> TestResult {
 }
 
 #[test]
-fn a_stalled_download_times_out_and_a_slow_one_does_not() -> TestResult {
+fn stalled_download_times_out_but_slow_one_succeeds() -> TestResult {
     let (mock, atoll) = start("/films", &format!("{KEYS}, timeout '2s'"))?;
     let bytes = content(12_000);
     let id = upload(&atoll, &bytes)?;
@@ -95,7 +100,7 @@ fn a_stalled_download_times_out_and_a_slow_one_does_not() -> TestResult {
 }
 
 #[test]
-fn a_read_returns_the_requested_bytes_or_an_error() -> TestResult {
+fn read_returns_requested_bytes_or_error() -> TestResult {
     let (mock, atoll) = start("/films", KEYS)?;
     let bytes = content(1000);
     let id = upload(&atoll, &bytes)?;
@@ -124,7 +129,7 @@ fn connections_are_reused() -> TestResult {
 }
 
 #[test]
-fn create_site_checks_the_credentials_and_the_bucket() -> TestResult {
+fn create_site_checks_credentials_and_bucket() -> TestResult {
     let (mock, atoll) = (MockS3::start()?, Atoll::start());
     let mut client = connect(&atoll);
     let both = format!("{KEYS}, metadata_endpoint 'http://{}'", mock.address);
@@ -137,7 +142,7 @@ fn create_site_checks_the_credentials_and_the_bucket() -> TestResult {
         ("/films", "region 'us-east-1'", "22023"),
         ("/films", both.as_str(), "22023"),
     ] {
-        assert_eq!(refused(&mut client, &create_site(&mock, path, options)).0, sqlstate, "{path}: {options}");
+        assert_eq!(expect_sql_error(&mut client, &create_site(&mock, path, options)).0, sqlstate, "{path}: {options}");
     }
     assert_eq!(rows(&mut client, "SELECT count(*) FROM atoll.sites WHERE name = 'media'"), ["0"]);
     assert_eq!(mock.state().metadata_requests, 0);
@@ -149,7 +154,7 @@ fn create_site_checks_the_credentials_and_the_bucket() -> TestResult {
 }
 
 #[test]
-fn a_session_token_and_a_virtual_host_url_work() -> TestResult {
+fn session_token_and_virtual_host_url_work() -> TestResult {
     let options = "url_style 'virtual_host', access_key 'temporary', secret_key 'secret', session_token 'token'";
     let (mock, atoll) = start("", &format!("{options}, prefix 'p'"))?;
     round_trip(&atoll, 100)?;
@@ -170,7 +175,7 @@ fn instance_credentials_come_from_the_configured_endpoint() -> TestResult {
 
 /// For any prefix, the object key is the prefix, a slash and the name. This keeps existing objects readable.
 #[test]
-fn keys_keep_unusual_prefixes() -> TestResult {
+fn keys_preserve_unusual_prefixes() -> TestResult {
     for prefix in ["", "/media/", "ä b+%2F~*"] {
         let (mock, mut atoll) = start("/films", &format!("{KEYS}, prefix '{prefix}'"))?;
         round_trip(&atoll, 100)?;

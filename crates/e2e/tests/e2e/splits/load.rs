@@ -1,14 +1,14 @@
 //! Tests for fragment load statistics and for splitting hot fragments.
 
 use super::with_sites;
-use atoll_e2e::asking::{becomes, connect, refused, rows, run};
 use atoll_e2e::server::Server as _;
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 #[test]
-fn a_fragment_with_nine_tenths_of_pgbench_is_split_by_itself() -> std::io::Result<()> {
+fn fragment_with_most_of_pgbench_load_is_split_automatically() -> std::io::Result<()> {
     let (atoll, mut client) = with_sites(&[]);
     for sql in [
         "CREATE TABLE t (id int PRIMARY KEY, n int) PARTITION BY RANGE (id) WITH (auto_split = true)",
@@ -26,7 +26,7 @@ fn a_fragment_with_nine_tenths_of_pgbench_is_split_by_itself() -> std::io::Resul
     let mut pgbench = Command::new("pgbench");
     pgbench.args(["-n", "-c", "4", "-T", "10", "-M", "prepared", "--max-tries=10", "-f"]).arg(script.path());
     let (began, mut pgbench) = (Instant::now(), pgbench.arg(atoll.url()).stdout(Stdio::piped()).spawn()?);
-    becomes(&mut client, "SELECT count(*) FROM atoll.fragments", &["3"]);
+    await_query_result(&mut client, "SELECT count(*) FROM atoll.fragments", &["3"]);
     let (took, was_running) = (began.elapsed(), pgbench.try_wait()?.is_none());
     let ended = pgbench.wait_with_output()?;
     let report = String::from_utf8_lossy(&ended.stdout);
@@ -41,7 +41,7 @@ fn a_fragment_with_nine_tenths_of_pgbench_is_split_by_itself() -> std::io::Resul
 }
 
 #[test]
-fn hot_keys_are_told_to_those_who_may_read_them_and_are_not_split() -> Result<(), atoll_e2e::wire::Error> {
+fn hot_keys_require_select_privilege_and_are_not_split() -> Result<(), atoll_e2e::wire::Error> {
     let (atoll, mut client) = with_sites(&[]);
     run(&mut client, "CREATE TABLE t (k text, n int, PRIMARY KEY (k, n)) PARTITION BY HASH (k) WITH (fragments = 4)");
     run(&mut client, "INSERT INTO t SELECT 'ann', g FROM generate_series(1, 200) g");
@@ -59,7 +59,7 @@ fn hot_keys_are_told_to_those_who_may_read_them_and_are_not_split() -> Result<()
     for sql in
         ["SPLIT HOT FRAGMENTS", "SPLIT FRAGMENT t_0", "ALTER TABLE t UNSALT KEY ('a')", "RESET FRAGMENT STATISTICS"]
     {
-        assert_eq!(refused(&mut guest, sql).0, "42501", "{sql}");
+        assert_eq!(expect_sql_error(&mut guest, sql).0, "42501", "{sql}");
     }
 
     run(&mut client, "RESET FRAGMENT STATISTICS");

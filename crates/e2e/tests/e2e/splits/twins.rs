@@ -3,8 +3,8 @@
 //!
 //! Invariant: in any snapshot, a table and its twin have the same rows and return the same results.
 
-use atoll_e2e::asking::{rows, run};
 use atoll_e2e::rng::Rng;
+use atoll_e2e::sql_helpers::{rows, run};
 use atoll_e2e::wire::{Client, Error};
 use atoll_e2e::workload::Worker;
 
@@ -23,7 +23,7 @@ fn both(sql: &str) -> [String; 2] {
 
 /// Creates `items`, fragmented by `k` as `placement` specifies, and `notes`, colocated with it on the given column.
 /// Also creates their twins.
-pub fn create(client: &mut Client, placement: &str, notes_lie_by: &str) {
+pub fn create(client: &mut Client, placement: &str, colocate_on: &str) {
     let [items, twin] =
         both("CREATE TABLE items$ (id int PRIMARY KEY, k int NOT NULL, code int UNIQUE, n int, UNIQUE (k, id))");
     format!("{items} {placement}").split(';').for_each(|sql| run(client, sql));
@@ -32,7 +32,7 @@ pub fn create(client: &mut Client, placement: &str, notes_lie_by: &str) {
         "CREATE TABLE notes$ (note int PRIMARY KEY, k int, item int, \
          FOREIGN KEY (k, item) REFERENCES items$ (k, id) ON DELETE CASCADE ON UPDATE CASCADE)",
     );
-    run(client, &format!("{notes} WITH (colocate_with = 'items', colocate_on = '{notes_lie_by}')"));
+    run(client, &format!("{notes} WITH (colocate_with = 'items', colocate_on = '{colocate_on}')"));
     run(client, &format!("{twin} WITH (fragments = 1)"));
     let last = CLIENTS * ROWS - 1;
     let fill = [

@@ -7,9 +7,9 @@ pub(super) mod read;
 mod statement;
 pub(super) mod write;
 
-use super::Failure;
+use super::HttpError;
 use super::built_in::{Caller, Parameters, not_allowed};
-use super::carried::Carried;
+use super::session_context::SessionContext;
 use atoll_model::{Error, Table};
 use axum::extract::Request;
 use axum::http::Method;
@@ -29,7 +29,7 @@ pub(super) enum Target<'a> {
 
 impl<'a> Target<'a> {
     /// Resolves a path. `parts` holds the decoded segments after `/data`, and `path` is the raw request path.
-    pub(super) fn of(parts: &'a [&'a str], path: &str) -> Option<Target<'a>> {
+    pub(super) fn from_path(parts: &'a [&'a str], path: &str) -> Option<Target<'a>> {
         match parts {
             [] | ["", ..] => None,
             [_] if path.ends_with("/query_index") => Some(Target::Index),
@@ -50,40 +50,42 @@ impl<'a> Target<'a> {
 }
 
 /// Handles a request under `/data`.
-pub(super) async fn call(caller: &Caller<'_>, target: Target<'_>, request: Request) -> Result<Response, Failure> {
+pub(super) async fn call(caller: &Caller<'_>, target: Target<'_>, request: Request) -> Result<Response, HttpError> {
     let (method, uri) = (request.method().clone(), request.uri().clone());
-    let mut parameters = Parameters::of(&uri)?;
+    let mut parameters = Parameters::from_uri(&uri)?;
     let table = match target {
-        Target::Rows { table, .. } | Target::Range { table } => keyed(caller, Some(table))?,
-        Target::Index => keyed(caller, parameters.optional::<String>("table")?.as_deref())?,
+        Target::Rows { table, .. } | Target::Range { table } => table_with_primary_key(caller, Some(table))?,
+        Target::Index => table_with_primary_key(caller, parameters.optional::<String>("table")?.as_deref())?,
     };
-    let mut statement = Statement::about(table);
+    let mut statement = Statement::for_table(table);
     if let Target::Rows { key, .. } = target {
         statement.fix_key(key)?;
     }
     if matches!(method, Method::GET | Method::HEAD) {
-        let carried = Carried::of(request.headers(), None)?;
-        let reading = read::Reading { caller, carried: carried.clone(), statement, parameters, uri: &uri };
-        return Ok(carried.onto(match target {
-            Target::Rows { .. } if reading.statement.is_of_one_row() => read::row(reading).await,
-            Target::Rows { .. } => read::rows(reading).await,
-            Target::Range { .. } => read::range(reading).await,
-            Target::Index => read::index(reading).await,
+        let session_context = SessionContext::from_headers(request.headers(), None)?;
+        let read_request =
+            read::ReadRequest { caller, session_context: session_context.clone(), statement, parameters, uri: &uri };
+        return Ok(session_context.response_with_clock(match target {
+            Target::Rows { .. } if read_request.statement.is_single_row() => read::row(read_request).await,
+            Target::Rows { .. } => read::rows(read_request).await,
+            Target::Range { .. } => read::range(read_request).await,
+            Target::Index => read::index(read_request).await,
         }));
     }
-    let carried = Carried::of(request.headers(), write::request_id(table, request.headers())?)?;
-    let is_of_one_row = statement.is_of_one_row();
-    let writing = write::Writing { caller, carried: carried.clone(), statement, parameters };
-    Ok(carried.onto(match (&method, target) {
-        (&Method::POST, Target::Rows { key: [], .. }) => write::insert(writing, request).await,
-        (&Method::PUT, _) if is_of_one_row => write::update(writing, request).await,
-        (&Method::DELETE, _) if is_of_one_row => write::delete(writing, request).await,
+    let session_context =
+        SessionContext::from_headers(request.headers(), write::request_id(table, request.headers())?)?;
+    let is_single_row = statement.is_single_row();
+    let write_request = write::WriteRequest { caller, session_context: session_context.clone(), statement, parameters };
+    Ok(session_context.response_with_clock(match (&method, target) {
+        (&Method::POST, Target::Rows { key: [], .. }) => write::insert(write_request, request).await,
+        (&Method::PUT, _) if is_single_row => write::update(write_request, request).await,
+        (&Method::DELETE, _) if is_single_row => write::delete(write_request, request).await,
         (_, Target::Rows { key: [], .. }) => Ok(not_allowed(&method, &uri, "GET, POST")),
-        _ => Ok(not_allowed(&method, &uri, if is_of_one_row { "GET, PUT, DELETE" } else { "GET" })),
+        _ => Ok(not_allowed(&method, &uri, if is_single_row { "GET, PUT, DELETE" } else { "GET" })),
     }))
 }
 
-fn keyed<'a>(caller: &'a Caller<'_>, name: Option<&str>) -> Result<&'a Table, Failure> {
+fn table_with_primary_key<'a>(caller: &'a Caller<'_>, name: Option<&str>) -> Result<&'a Table, HttpError> {
     let table = caller.table(name)?;
     if table.has_hidden_key() {
         let error = Error::unsupported(format!(

@@ -7,10 +7,10 @@
 
 use super::statement::Statement;
 use crate::http::built_in::{Caller, Parameters, invalid};
-use crate::http::carried::Carried;
-use crate::http::json::Given;
-use crate::http::query::Terms;
-use crate::http::{ErrorAnswer, Failure};
+use crate::http::json::RawParam;
+use crate::http::query::ExecutionOptions;
+use crate::http::session_context::SessionContext;
+use crate::http::{ErrorAnswer, HttpError};
 use atoll_model::{Column, Error, ErrorKind, Result, Returns, Zone, text};
 use axum::Json;
 use axum::http::{Uri, header};
@@ -26,9 +26,9 @@ use utoipa::{IntoParams, ToSchema};
 const DEFAULT_LIMIT: usize = 1000;
 
 /// A read request.
-pub(super) struct Reading<'a> {
+pub(super) struct ReadRequest<'a> {
     pub(super) caller: &'a Caller<'a>,
-    pub(super) carried: Arc<Carried>,
+    pub(super) session_context: Arc<SessionContext>,
     pub(super) statement: Statement<'a>,
     pub(super) parameters: Parameters,
     pub(super) uri: &'a Uri,
@@ -73,13 +73,13 @@ struct Paging {
     security((), ("basic" = []), ("bearer" = [])),
 )]
 pub(super) async fn row(
-    Reading { caller, carried, statement, parameters, .. }: Reading<'_>,
-) -> Result<Response, Failure> {
-    parameters.end()?;
+    ReadRequest { caller, session_context, statement, parameters, .. }: ReadRequest<'_>,
+) -> Result<Response, HttpError> {
+    parameters.reject_remaining()?;
     let sql = format!("SELECT * FROM {}{}", statement.table_name(), statement.filter());
-    let terms = Terms { returns: Some(Returns::Row), carried, ..Terms::default() };
-    let answer = caller.ask(sql, statement.params, terms).await?;
-    let rows = answer.data.get();
+    let terms = ExecutionOptions { returns: Some(Returns::Row), session_context, ..ExecutionOptions::default() };
+    let result = caller.execute(sql, statement.params, terms).await?;
+    let rows = result.data.get();
     Ok(([(header::CONTENT_TYPE, "application/json")], rows[1..rows.len() - 1].to_owned()).into_response())
 }
 
@@ -91,8 +91,8 @@ pub(super) async fn row(
     responses((status = 200, description = "The page", body = Page), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
-pub(super) async fn rows(reading: Reading<'_>) -> Result<Response, Failure> {
-    Ok(Json(reading.page().await?).into_response())
+pub(super) async fn rows(read_request: ReadRequest<'_>) -> Result<Response, HttpError> {
+    Ok(Json(read_request.page().await?).into_response())
 }
 
 /// Returns a page of the rows that match a key prefix and a range on the next key column.
@@ -110,8 +110,8 @@ pub(super) async fn rows(reading: Reading<'_>) -> Result<Response, Failure> {
     responses((status = 200, description = "The page", body = Page), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
-pub(super) async fn range(mut reading: Reading<'_>) -> Result<Response, Failure> {
-    let Reading { statement, parameters, .. } = &mut reading;
+pub(super) async fn range(mut read_request: ReadRequest<'_>) -> Result<Response, HttpError> {
+    let ReadRequest { statement, parameters, .. } = &mut read_request;
     let first = parameters.all("partition_key");
     let Some(column) = statement.key.get(first.len()).copied() else {
         let error =
@@ -121,10 +121,10 @@ pub(super) async fn range(mut reading: Reading<'_>) -> Result<Response, Failure>
     statement.fix_key(&first)?;
     for (name, operator) in [("start_ck", ">="), ("end_ck", "<=")] {
         if let Some(value) = parameters.optional(name)? {
-            statement.compare(column, operator, value);
+            statement.add_comparison(column, operator, value);
         }
     }
-    rows(reading).await
+    rows(read_request).await
 }
 
 /// Returns a page of the rows with a given value in the first column of an index.
@@ -141,69 +141,71 @@ pub(super) async fn range(mut reading: Reading<'_>) -> Result<Response, Failure>
     responses((status = 200, description = "The page", body = Page), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
-pub(super) async fn index(mut reading: Reading<'_>) -> Result<Response, Failure> {
-    let Reading { statement, parameters, .. } = &mut reading;
+pub(super) async fn index(mut read_request: ReadRequest<'_>) -> Result<Response, HttpError> {
+    let ReadRequest { statement, parameters, .. } = &mut read_request;
     let (table, first) = (statement.table, statement.key[0]);
     let column = statement.column(&parameters.required::<String>("field")?)?;
     if column.id != first.id && table.indexes.iter().all(|index| index.columns.first() != Some(&column.id)) {
         let message = format!("table \"{}\" has no index whose first column is \"{}\"", table.name, column.name);
         return Err(Error::new(ErrorKind::UndefinedObject, message).hint("Use CREATE INDEX to create one.").into());
     }
-    statement.compare(column, "=", parameters.required("value")?);
-    let page = reading.page().await?;
+    statement.add_comparison(column, "=", parameters.required("value")?);
+    let page = read_request.page().await?;
     let mut keys = page.data.iter().map(|row| field(row, first)).collect::<Result<Vec<_>>>()?;
     keys.dedup_by(|a, b| a.get() == b.get());
     Ok(Json(Page { keys: Some(keys), ..page }).into_response())
 }
 
-impl Reading<'_> {
+impl ReadRequest<'_> {
     async fn page(self) -> Result<Page> {
-        let Reading { caller, carried, mut statement, mut parameters, uri } = self;
+        let ReadRequest { caller, session_context, mut statement, mut parameters, uri } = self;
         let Paging { limit, after } = Paging { limit: parameters.optional("limit")?, after: parameters.all("after") };
-        parameters.end()?;
-        let most = caller.queries.limits.max_http_rows;
-        let limit = limit.unwrap_or(DEFAULT_LIMIT.min(most));
-        if !(1..=most).contains(&limit) {
-            return Err(invalid(format!("limit must be between 1 and {most}")));
+        parameters.reject_remaining()?;
+        let max_rows = caller.queries.limits.max_http_rows;
+        let limit = limit.unwrap_or(DEFAULT_LIMIT.min(max_rows));
+        if !(1..=max_rows).contains(&limit) {
+            return Err(invalid(format!("limit must be between 1 and {max_rows}")));
         }
-        let open = statement.key[statement.fixed.len()..].to_vec();
-        if !after.is_empty() && after.len() != open.len() {
+        let unfixed_columns = statement.key[statement.fixed.len()..].to_vec();
+        if !after.is_empty() && after.len() != unfixed_columns.len() {
             let error = invalid(format!(
                 "parameter \"after\" must be specified once for each of the last {} key columns",
-                open.len()
+                unfixed_columns.len()
             ));
             return Err(error.hint("Use the \"next\" URL of the previous page."));
         }
-        statement.after(after);
+        statement.start_after(after);
         let (table, filter) = (statement.table_name(), statement.filter());
         // Fetch one extra row to detect whether there is another page.
         let sql = format!("SELECT * FROM {table}{filter} ORDER BY {} LIMIT {}", statement.key_names(), limit + 1);
-        let answer = caller.ask(sql, statement.params, Terms { carried, ..Terms::default() }).await?;
-        let mut data: Vec<Box<RawValue>> = serde_json::from_str(answer.data.get()).map_err(unreadable)?;
+        let result = caller
+            .execute(sql, statement.params, ExecutionOptions { session_context, ..ExecutionOptions::default() })
+            .await?;
+        let mut data: Vec<Box<RawValue>> = serde_json::from_str(result.data.get()).map_err(invalid_json)?;
         data.truncate(limit);
-        let last = data.last().filter(|_| answer.rows_affected > limit as u64);
-        let next = last.map(|last| behind(uri, last, &open)).transpose()?;
+        let last = data.last().filter(|_| result.rows_affected > limit as u64);
+        let next = last.map(|last| next_page_url(uri, last, &unfixed_columns)).transpose()?;
         Ok(Page { keys: None, data, next })
     }
 }
 
 /// Returns the URL of the page that starts after `row`.
-fn behind(uri: &Uri, row: &RawValue, open: &[&Column]) -> Result<String> {
+fn next_page_url(uri: &Uri, row: &RawValue, unfixed_columns: &[&Column]) -> Result<String> {
     let is_after = |pair: &str| percent_decode_str(pair.split('=').next().unwrap_or_default()).eq(*b"after");
     let kept = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty() && !is_after(pair));
     let mut pairs: Vec<String> = kept.map(str::to_owned).collect();
-    for column in open {
-        let value = Given::Document(field(row, column)?).value(&column.ty, &Zone::UTC)?;
+    for column in unfixed_columns {
+        let value = RawParam::Document(field(row, column)?).value(&column.ty, &Zone::UTC)?;
         pairs.push(format!("after={}", utf8_percent_encode(&text::to_text(&column.ty, &value), NON_ALPHANUMERIC)));
     }
     Ok(format!("{}?{}", uri.path(), pairs.join("&")))
 }
 
 fn field(row: &RawValue, column: &Column) -> Result<Box<RawValue>> {
-    let mut fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(row.get()).map_err(unreadable)?;
+    let mut fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(row.get()).map_err(invalid_json)?;
     fields.remove(&column.name).ok_or_else(|| Error::internal(format!("result row has no column \"{}\"", column.name)))
 }
 
-fn unreadable(error: serde_json::Error) -> Error {
+fn invalid_json(error: serde_json::Error) -> Error {
     Error::internal(format!("query result is not valid JSON: {error}"))
 }

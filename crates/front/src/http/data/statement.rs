@@ -2,9 +2,9 @@
 //!
 //! Invariant: the SQL text contains only catalog identifiers and parameter placeholders, never text from the request.
 
-use crate::http::Failure;
+use crate::http::HttpError;
 use crate::http::built_in::quoted;
-use crate::http::json::Given;
+use crate::http::json::RawParam;
 use atoll_model::{Column, Error, ErrorKind, Result, Table};
 use axum::http::StatusCode;
 
@@ -15,12 +15,12 @@ pub(super) struct Statement<'a> {
     /// The values of the leading key columns that the request fixes.
     pub(super) fixed: Vec<String>,
     conditions: Vec<String>,
-    pub(super) params: Vec<Given>,
+    pub(super) params: Vec<RawParam>,
 }
 
 impl<'a> Statement<'a> {
     /// Creates a statement that matches all rows of `table`.
-    pub(super) fn about(table: &'a Table) -> Self {
+    pub(super) fn for_table(table: &'a Table) -> Self {
         let key = table.key_positions().into_iter().map(|at| &table.columns[at]).collect();
         Statement { table, key, fixed: vec![], conditions: vec![], params: vec![] }
     }
@@ -29,34 +29,35 @@ impl<'a> Statement<'a> {
     ///
     /// # Errors
     /// 404 if there are more values than key columns.
-    pub(super) fn fix_key(&mut self, values: &[impl AsRef<str>]) -> Result<(), Failure> {
+    pub(super) fn fix_key(&mut self, values: &[impl AsRef<str>]) -> Result<(), HttpError> {
         if values.len() > self.key.len() {
             let message =
                 format!("too many values for the primary key of table \"{}\" ({})", self.table.name, self.key_names());
             let error = Error::new(ErrorKind::UndefinedObject, message).hint("Encode a slash within a value as %2F.");
-            return Err(Failure::with_status(StatusCode::NOT_FOUND, error));
+            return Err(HttpError::with_status(StatusCode::NOT_FOUND, error));
         }
         for (at, value) in values.iter().enumerate() {
-            self.compare(self.key[at], "=", value.as_ref().to_owned());
+            self.add_comparison(self.key[at], "=", value.as_ref().to_owned());
             self.fixed.push(value.as_ref().to_owned());
         }
         Ok(())
     }
 
-    pub(super) fn is_of_one_row(&self) -> bool {
+    pub(super) fn is_single_row(&self) -> bool {
         self.fixed.len() == self.key.len()
     }
 
     /// Adds the condition `column operator value`.
-    pub(super) fn compare(&mut self, column: &Column, operator: &'static str, value: String) {
-        let value = self.parameter(Given::Texts(vec![value]));
+    pub(super) fn add_comparison(&mut self, column: &Column, operator: &'static str, value: String) {
+        let value = self.parameter(RawParam::UrlValues(vec![value]));
         self.conditions.push(format!("{} {operator} {value}", quoted(&column.name)));
     }
 
     /// Restricts the statement to rows after a key. `values` holds the key columns that are not fixed.
-    pub(super) fn after(&mut self, values: Vec<String>) {
+    pub(super) fn start_after(&mut self, values: Vec<String>) {
         let names: Vec<String> = self.key[self.fixed.len()..].iter().map(|column| quoted(&column.name)).collect();
-        let values: Vec<String> = values.into_iter().map(|value| self.parameter(Given::Texts(vec![value]))).collect();
+        let values: Vec<String> =
+            values.into_iter().map(|value| self.parameter(RawParam::UrlValues(vec![value]))).collect();
         // The separate `>=` condition lets the scan start at that key.
         let condition = names.iter().zip(values).rfold(None, |rest, (name, value)| {
             Some(match rest {
@@ -68,7 +69,7 @@ impl<'a> Statement<'a> {
     }
 
     /// Adds a parameter and returns its placeholder.
-    pub(super) fn parameter(&mut self, value: Given) -> String {
+    pub(super) fn parameter(&mut self, value: RawParam) -> String {
         self.params.push(value);
         format!("${}", self.params.len())
     }

@@ -4,10 +4,10 @@
 
 use super::statement::Statement;
 use crate::http::built_in::{Caller, Parameters, invalid, quoted};
-use crate::http::carried::{Achieved, Carried};
-use crate::http::json::Given;
-use crate::http::query::Terms;
-use crate::http::{ErrorAnswer, Failure, body, once};
+use crate::http::json::RawParam;
+use crate::http::query::ExecutionOptions;
+use crate::http::session_context::{Achieved, SessionContext};
+use crate::http::{ErrorAnswer, HttpError, body, idempotency};
 use atoll_model::leaderless::REQUEST_CONSTRAINT;
 use atoll_model::{Column, Error, ErrorKind, Privileges, Result, Returns, Securable, Table, Zone};
 use axum::Json;
@@ -21,9 +21,9 @@ use std::sync::Arc;
 use utoipa::ToSchema;
 
 /// A write request.
-pub(super) struct Writing<'a> {
+pub(super) struct WriteRequest<'a> {
     pub(super) caller: &'a Caller<'a>,
-    pub(super) carried: Arc<Carried>,
+    pub(super) session_context: Arc<SessionContext>,
     pub(super) statement: Statement<'a>,
     pub(super) parameters: Parameters,
 }
@@ -50,13 +50,13 @@ struct Written {
 /// # Errors
 /// 22023 for an invalid key, or 0A000 if the table is not leaderless.
 pub(super) fn request_id<'a>(table: &Table, headers: &'a HeaderMap) -> Result<Option<&'a str>> {
-    let Some(key) = headers.get(once::HEADER) else { return Ok(None) };
+    let Some(key) = headers.get(idempotency::HEADER) else { return Ok(None) };
     if table.leaderless().is_none() {
         let message =
             format!("Idempotency-Key is not supported for table \"{}\" because it is not leaderless", table.name);
         return Err(Error::unsupported(message).hint("Omit the header, or write through an endpoint."));
     }
-    once::key(key).map(Some)
+    idempotency::key(key).map(Some)
 }
 
 /// Inserts a row.
@@ -72,22 +72,23 @@ pub(super) fn request_id<'a>(table: &Table, headers: &'a HeaderMap) -> Result<Op
     responses((status = 201, description = "The write was committed", body = Written), (status = "default", description = "The request failed; 409 if the key already exists", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
-pub(super) async fn insert(writing: Writing<'_>, request: Request) -> Result<Response, Failure> {
-    let Writing { caller, carried, mut statement, parameters } = writing;
-    parameters.end()?;
-    let given = columns(&statement, vec![], body::required(request).await?)?;
+pub(super) async fn insert(write_request: WriteRequest<'_>, request: Request) -> Result<Response, HttpError> {
+    let WriteRequest { caller, session_context, mut statement, parameters } = write_request;
+    parameters.reject_remaining()?;
+    let column_values = columns(&statement, vec![], body::required(request).await?)?;
     let (names, values): (Vec<_>, Vec<_>) =
-        given.into_iter().map(|(column, value)| (quoted(&column.name), statement.parameter(value))).unzip();
+        column_values.into_iter().map(|(column, value)| (quoted(&column.name), statement.parameter(value))).unzip();
     let mut sql = match names.is_empty() {
         true => format!("INSERT INTO {} DEFAULT VALUES", statement.table_name()),
         false => {
             format!("INSERT INTO {} ({}) VALUES ({})", statement.table_name(), names.join(", "), values.join(", "))
         }
     };
-    if caller.catalog.privileges_of(&caller.user, Securable::Relation(statement.table.id)).contain(Privileges::SELECT) {
+    if caller.catalog.privileges_of(&caller.user, Securable::Relation(statement.table.id)).contains(Privileges::SELECT)
+    {
         sql += " RETURNING *";
     }
-    commit(caller, carried, sql, statement.params, StatusCode::CREATED).await
+    commit(caller, session_context, sql, statement.params, StatusCode::CREATED).await
 }
 
 /// Updates a row with the column values from the query string or the body.
@@ -104,8 +105,8 @@ pub(super) async fn insert(writing: Writing<'_>, request: Request) -> Result<Res
     responses((status = 200, description = "The write was committed", body = Written), (status = "default", description = "The request failed; 404 if the row does not exist", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
-pub(super) async fn update(writing: Writing<'_>, request: Request) -> Result<Response, Failure> {
-    let Writing { caller, carried, mut statement, parameters } = writing;
+pub(super) async fn update(write_request: WriteRequest<'_>, request: Request) -> Result<Response, HttpError> {
+    let WriteRequest { caller, session_context, mut statement, parameters } = write_request;
     let mut assignments = vec![];
     for (column, value) in columns(&statement, parameters.rest(), body::optional(request).await?)? {
         let Some(at) = statement.key.iter().position(|key| key.id == column.id) else {
@@ -113,7 +114,7 @@ pub(super) async fn update(writing: Writing<'_>, request: Request) -> Result<Res
             continue;
         };
         // Accept unchanged key columns, so that a client can send back a row that it has read.
-        let (ty, in_path) = (column.ty.of_parameter(), Given::Texts(vec![statement.fixed[at].clone()]));
+        let (ty, in_path) = (column.ty.of_parameter(), RawParam::UrlValues(vec![statement.fixed[at].clone()]));
         if !value.value(&ty, &Zone::UTC)?.matches(&in_path.value(&ty, &Zone::UTC)?) {
             let error = invalid(format!("value of primary key column \"{}\" does not match the path", column.name));
             return Err(error.hint("To change the key, delete the row and insert a new one.").into());
@@ -124,7 +125,7 @@ pub(super) async fn update(writing: Writing<'_>, request: Request) -> Result<Res
         return Err(error.hint("Specify values as ?column=value or as a JSON object.").into());
     }
     let sql = format!("UPDATE {} SET {}{}", statement.table_name(), assignments.join(", "), statement.filter());
-    commit(caller, carried, sql, statement.params, StatusCode::OK).await
+    commit(caller, session_context, sql, statement.params, StatusCode::OK).await
 }
 
 /// Deletes a row.
@@ -140,12 +141,12 @@ pub(super) async fn update(writing: Writing<'_>, request: Request) -> Result<Res
     responses((status = 200, description = "The write was committed", body = Written), (status = "default", description = "The request failed; 404 if the row does not exist", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
-pub(super) async fn delete(writing: Writing<'_>, request: Request) -> Result<Response, Failure> {
-    let Writing { caller, carried, statement, parameters } = writing;
-    parameters.end()?;
-    body::none(request).await?;
+pub(super) async fn delete(write_request: WriteRequest<'_>, request: Request) -> Result<Response, HttpError> {
+    let WriteRequest { caller, session_context, statement, parameters } = write_request;
+    parameters.reject_remaining()?;
+    body::expect_empty(request).await?;
     let sql = format!("DELETE FROM {}{}", statement.table_name(), statement.filter());
-    commit(caller, carried, sql, statement.params, StatusCode::OK).await
+    commit(caller, session_context, sql, statement.params, StatusCode::OK).await
 }
 
 /// Collects the column values from the query string and the body. Rejects duplicate columns.
@@ -153,41 +154,48 @@ fn columns<'a>(
     statement: &Statement<'a>,
     texts: Vec<(String, String)>,
     fields: Fields,
-) -> Result<Vec<(&'a Column, Given)>> {
-    let texts = texts.into_iter().map(|(name, text)| (name, Given::Texts(vec![text])));
-    let mut given: Vec<(&Column, Given)> = vec![];
-    for (name, value) in texts.chain(fields.into_iter().map(|(name, json)| (name, Given::Document(json)))) {
+) -> Result<Vec<(&'a Column, RawParam)>> {
+    let texts = texts.into_iter().map(|(name, text)| (name, RawParam::UrlValues(vec![text])));
+    let mut column_values: Vec<(&Column, RawParam)> = vec![];
+    for (name, value) in texts.chain(fields.into_iter().map(|(name, json)| (name, RawParam::Document(json)))) {
         let column = statement.column(&name)?;
-        if given.iter().any(|(known, _)| known.id == column.id) {
+        if column_values.iter().any(|(known, _)| known.id == column.id) {
             return Err(Error::new(
                 ErrorKind::DuplicateColumn,
                 format!("column \"{}\" specified more than once", column.name),
             ));
         }
-        given.push((column, value));
+        column_values.push((column, value));
     }
     // Sort the columns so that the SQL text, and thus the cached plan, does not depend on their order in the request.
-    given.sort_by_key(|(column, _)| column.id);
-    Ok(given)
+    column_values.sort_by_key(|(column, _)| column.id);
+    Ok(column_values)
 }
 
 async fn commit(
     caller: &Caller<'_>,
-    carried: Arc<Carried>,
+    session_context: Arc<SessionContext>,
     sql: String,
-    params: Vec<Given>,
+    params: Vec<RawParam>,
     status: StatusCode,
-) -> Result<Response, Failure> {
-    match caller.ask(sql, params, Terms { returns: Some(Returns::Row), carried, ..Terms::default() }).await {
-        Ok(answer) => {
-            let row = serde_json::from_str::<[Box<RawValue>; 1]>(answer.data.get()).ok().map(|[row]| row);
-            Ok((status, Json(Written { success: true, row, achieved: answer.achieved })).into_response())
+) -> Result<Response, HttpError> {
+    match caller
+        .execute(
+            sql,
+            params,
+            ExecutionOptions { returns: Some(Returns::Row), session_context, ..ExecutionOptions::default() },
+        )
+        .await
+    {
+        Ok(result) => {
+            let row = serde_json::from_str::<[Box<RawValue>; 1]>(result.data.get()).ok().map(|[row]| row);
+            Ok((status, Json(Written { success: true, row, achieved: result.achieved })).into_response())
         }
         Err(error)
             if error.kind() == ErrorKind::UniqueViolation && error.constraint_name() == Some(REQUEST_CONSTRAINT) =>
         {
             let written = Written { success: true, row: None, achieved: None };
-            Ok((status, [(once::REPLAYED, "true")], Json(written)).into_response())
+            Ok((status, [(idempotency::REPLAYED, "true")], Json(written)).into_response())
         }
         Err(error) => Err(error.into()),
     }

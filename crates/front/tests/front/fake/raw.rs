@@ -9,12 +9,12 @@ use tokio::net::TcpStream;
 
 /// A message from the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct BackendMessage {
     pub tag: char,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl BackendMessage {
     /// Returns a field of an ErrorResponse or NoticeResponse.
     pub fn field(&self, tag: u8) -> Option<String> {
         let found = self.body.split(|b| *b == 0).find(|f| f.first() == Some(&tag))?;
@@ -31,7 +31,7 @@ impl Answer {
     }
 }
 
-pub struct Raw {
+pub struct RawClient {
     pub stream: TcpStream,
 }
 
@@ -91,14 +91,14 @@ pub fn startup(version: i32, settings: &[(&str, &str)]) -> Vec<u8> {
 
 pub const V3: i32 = 3 << 16;
 
-impl Raw {
-    pub async fn open(addr: SocketAddr) -> Raw {
-        Raw { stream: TcpStream::connect(addr).await.unwrap() }
+impl RawClient {
+    pub async fn open(addr: SocketAddr) -> RawClient {
+        RawClient { stream: TcpStream::connect(addr).await.unwrap() }
     }
 
     /// Connects, logs in and reads up to ReadyForQuery.
-    pub async fn ready(addr: SocketAddr) -> Raw {
-        let mut raw = Raw::open(addr).await;
+    pub async fn ready(addr: SocketAddr) -> RawClient {
+        let mut raw = RawClient::open(addr).await;
         raw.send(&startup(V3, &[("user", "atoll"), ("database", "atoll")])).await;
         raw.until_ready().await;
         raw
@@ -109,25 +109,25 @@ impl Raw {
     }
 
     /// Returns the next message, or `None` if the server has closed the connection.
-    pub async fn next(&mut self) -> Option<Answer> {
+    pub async fn next(&mut self) -> Option<BackendMessage> {
         let read = async {
             let tag = self.stream.read_u8().await.ok()?;
             let len = self.stream.read_i32().await.ok()?;
             let mut body = vec![0; usize::try_from(len).unwrap() - 4];
             self.stream.read_exact(&mut body).await.ok()?;
-            Some(Answer { tag: tag as char, body })
+            Some(BackendMessage { tag: tag as char, body })
         };
         tokio::time::timeout(Duration::from_secs(20), read).await.expect("the server should respond")
     }
 
-    pub async fn until_ready(&mut self) -> Vec<Answer> {
-        let mut answers = Vec::new();
+    pub async fn until_ready(&mut self) -> Vec<BackendMessage> {
+        let mut messages = Vec::new();
         loop {
             let answer = self.next().await.expect("the connection should stay open");
             let ready = answer.tag == 'Z';
-            answers.push(answer);
+            messages.push(answer);
             if ready {
-                return answers;
+                return messages;
             }
         }
     }

@@ -9,12 +9,12 @@ use crate::{Error, ErrorKind, Result, SiteEngine, SiteId};
 use std::collections::BTreeMap;
 
 /// The maximum length of `schema.name` in bytes: two PostgreSQL identifiers and a dot.
-const MAX_NAME: usize = 127;
+const MAX_QUALIFIED_NAME_BYTES: usize = 127;
 
 impl Catalog {
     /// Validates an adoption and returns the value of [`Fragment::adopted`](crate::Fragment::adopted) for a new
     /// fragment with replicas on `sites`. The definition of `table` must be complete except for that fragment.
-    pub(super) fn adopted(
+    pub(super) fn resolve_adoption(
         &self,
         table: &Table,
         name: Option<&str>,
@@ -27,7 +27,7 @@ impl Catalog {
                 .hint("Specify the site with TABLESPACE site OPTIONS (table 'schema.name')."));
         };
         let Some(at) = self.sites.get(site) else { return Err(Error::internal(format!("site {site} does not exist"))) };
-        let member = self.stored_at(*site).first().and_then(|member| self.sites.get(member));
+        let member = self.storage_sites(*site).first().and_then(|member| self.sites.get(member));
         let engine = member.map_or(at.engine, |member| member.engine);
         if engine == SiteEngine::Embedded {
             return Err(Error::new(
@@ -49,8 +49,8 @@ impl Catalog {
             ))
             .hint("Adopt the table first, then use ALTER TABLE … ADD FOREIGN KEY, which validates the rows."));
         }
-        let full = full_name(engine, name)?;
-        if let Some(other) = self.adopter(*site, &full) {
+        let full = qualified_name(engine, name)?;
+        if let Some(other) = self.adopting_fragment(*site, &full) {
             return Err(Error::new(
                 ErrorKind::DuplicateTable,
                 format!("table {full} of site \"{}\" is already adopted by \"{other}\"", at.name),
@@ -60,20 +60,21 @@ impl Catalog {
     }
 
     /// Returns the name of the fragment that has adopted the external table `full`, if any.
-    fn adopter(&self, site: SiteId, full: &str) -> Option<&str> {
+    fn adopting_fragment(&self, site: SiteId, full: &str) -> Option<&str> {
         let mut fragments = self.tables.values().flat_map(|t| &t.fragments);
-        let here = self.stored_at(site);
-        let is_it =
-            |(at, name): (&SiteId, &String)| name == full && self.stored_at(*at).iter().any(|s| here.contains(s));
-        fragments.find(|f| f.adopted.iter().any(is_it)).map(|f| f.name.as_str())
+        let storage_sites = self.storage_sites(site);
+        let is_same_table = |(at, name): (&SiteId, &String)| {
+            name == full && self.storage_sites(*at).iter().any(|s| storage_sites.contains(s))
+        };
+        fragments.find(|f| f.adopted.iter().any(is_same_table)).map(|f| f.name.as_str())
     }
 }
 
 /// Validates the name of an external table and, for PostgreSQL, adds the default schema if it has none. Case is
 /// preserved.
-fn full_name(engine: SiteEngine, name: &str) -> Result<String> {
+fn qualified_name(engine: SiteEngine, name: &str) -> Result<String> {
     let (schema, table) = name.split_once('.').unwrap_or(("-", name));
-    if schema.is_empty() || table.is_empty() || name.contains('\0') || name.len() > MAX_NAME {
+    if schema.is_empty() || table.is_empty() || name.contains('\0') || name.len() > MAX_QUALIFIED_NAME_BYTES {
         return Err(Error::new(ErrorKind::InvalidParameterValue, format!("invalid external table name {name:?}"))
             .hint(
                 "Specify OPTIONS (table 'schema.name'), with both names spelled exactly as in the external database.",

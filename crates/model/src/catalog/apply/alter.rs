@@ -1,8 +1,8 @@
 //! ALTER TABLE.
 
 use super::create::add_check;
-use super::dependencies::{Stored, needed};
-use super::foreign::carries_derivation;
+use super::dependencies::{StoredStatement, dependent_objects_error};
+use super::foreign_keys::is_derivation_key;
 use super::names::no_relation;
 use super::{names, words};
 use crate::catalog::{Catalog, Generated, NamedObject, NewColumn, Sequence, Table, TableChange};
@@ -26,7 +26,7 @@ impl Catalog {
                 return Ok(());
             }
             TableChange::SetDefault { column, default } => {
-                let at = column_at(&table, column)?;
+                let at = visible_column_position(&table, column)?;
                 let column = &mut table.columns[at];
                 if matches!(column.generated, Some(Generated::Always(_))) {
                     return Err(Error::new(
@@ -38,7 +38,7 @@ impl Catalog {
                 column.default.clone_from(default);
             }
             TableChange::SetNotNull { column, not_null } => {
-                let at = column_at(&table, column)?;
+                let at = visible_column_position(&table, column)?;
                 if !not_null && table.key.contains(&table.columns[at].id) {
                     return Err(Error::new(
                         ErrorKind::InvalidTableDefinition,
@@ -60,15 +60,15 @@ impl Catalog {
             }
             TableChange::DropConstraint { name } => return self.drop_constraint(table, name),
             TableChange::OwnSequence { column, sequence } => {
-                let at = column_at(&table, column)?;
+                let at = visible_column_position(&table, column)?;
                 let Some(stored) = self.sequence(sequence) else { return Err(no_relation(sequence)) };
                 let owned = Sequence { owned_by: Some((table.id, table.columns[at].id)), ..(**stored).clone() };
                 self.sequences.insert(owned.id, Arc::new(owned));
             }
             TableChange::AddIdentity { column, always, sequence } => {
-                let at = column_at(&table, column)?;
-                let invalid = |why: &str| {
-                    let message = format!("column \"{column}\" of relation \"{}\" {why}", table.name);
+                let at = visible_column_position(&table, column)?;
+                let invalid = |reason: &str| {
+                    let message = format!("column \"{column}\" of relation \"{}\" {reason}", table.name);
                     Err(Error::new(ErrorKind::NotInPrerequisiteState, message))
                 };
                 match &table.columns[at] {
@@ -90,7 +90,7 @@ impl Catalog {
 
     pub(super) fn replace_table(&mut self, name: &str, from: &str) -> Result<()> {
         let (new, old) = (self.table_named(name)?.id, self.table_named(from)?.id);
-        self.take_sequences(name, from)?;
+        self.transfer_sequences(name, from)?;
         // Views refer to the table by name, so they are valid again after the rename. Remove them temporarily, because
         // they would block both the drop and the rename.
         let readers: Vec<_> = self.views.values().filter(|view| view.depends_on.contains(&old)).cloned().collect();
@@ -107,13 +107,13 @@ impl Catalog {
     }
 
     /// Transfers the sequences owned by table `from` to its replacement `name`, matching columns by name.
-    fn take_sequences(&mut self, name: &str, from: &str) -> Result<()> {
+    fn transfer_sequences(&mut self, name: &str, from: &str) -> Result<()> {
         let (mut table, from) = ((*self.table_named(name)?).clone(), self.table_named(from)?);
         let owned = self.sequences.values().filter(|s| s.owned_by.is_some_and(|(owner, _)| owner == from.id));
         for sequence in owned.cloned().collect::<Vec<_>>() {
             let old = from.columns.iter().find(|c| sequence.owned_by == Some((from.id, c.id)));
             let Some(old) = old else { continue };
-            let at = column_at(&table, &old.name)?;
+            let at = visible_column_position(&table, &old.name)?;
             table.columns[at].generated.clone_from(&old.generated);
             let owned = Sequence { owned_by: Some((table.id, table.columns[at].id)), ..(*sequence).clone() };
             self.sequences.insert(owned.id, Arc::new(owned));
@@ -138,9 +138,9 @@ impl Catalog {
     }
 
     fn alter_drop_column(&mut self, mut table: Table, name: &str, cascade: bool) -> Result<()> {
-        let at = column_at(&table, name)?;
+        let at = visible_column_position(&table, name)?;
         let id = table.columns[at].id;
-        self.check_not_placed_by(&table, id)?;
+        self.check_not_fragmentation_key(&table, id)?;
         if table.key.contains(&id) {
             return Err(Error::unsupported(format!(
                 "cannot drop column \"{name}\" because it is in the primary key of relation \"{}\"",
@@ -149,7 +149,7 @@ impl Catalog {
             .hint("Rows are stored in primary key order. Create a new table and copy the rows with INSERT … SELECT."));
         }
         let object = format!("column {name} of table {}", table.name);
-        self.release_readers(&object, &table, name, cascade)?;
+        self.drop_column_dependents(&object, &table, name, cascade)?;
         let references: Vec<(RelationId, String)> = self
             .references_to(table.id)
             .filter(|(child, key)| child.id != table.id && key.parent_columns.contains(&id))
@@ -163,7 +163,7 @@ impl Catalog {
                     format!("constraint {key} on table {child} depends on {object}")
                 })
                 .collect();
-            return Err(needed(&object, &lines));
+            return Err(dependent_objects_error(&object, &lines));
         }
         for (child, key) in references {
             if let Some(child) = self.tables.get_mut(&child) {
@@ -179,7 +179,7 @@ impl Catalog {
         table.checks.retain(|c| !words::names_column(&c.expression, name));
         let owned: Vec<_> = self.sequences.values().filter(|s| s.owned_by == Some((table.id, id))).cloned().collect();
         for sequence in owned {
-            self.forget_sequence(&sequence);
+            self.remove_sequence_entries(&sequence);
         }
         table.columns.remove(at);
         self.tables.insert(table.id, Arc::new(table));
@@ -188,7 +188,7 @@ impl Catalog {
 
     /// Checks that a column is not part of the fragmentation key of this table or referenced by that of a derived
     /// table.
-    fn check_not_placed_by(&self, table: &Table, id: ColumnId) -> Result<()> {
+    fn check_not_fragmentation_key(&self, table: &Table, id: ColumnId) -> Result<()> {
         let name = table.column_names(&[id]).concat();
         let own = match &table.fragmentation {
             Fragmentation::None => false,
@@ -219,20 +219,20 @@ impl Catalog {
     }
 
     /// Drops the views and stored statements that may read a column. Without `cascade`, fails if there are any.
-    fn release_readers(&mut self, object: &str, table: &Table, column: &str, cascade: bool) -> Result<()> {
+    fn drop_column_dependents(&mut self, object: &str, table: &Table, column: &str, cascade: bool) -> Result<()> {
         let readers: Vec<_> = self
             .views
             .values()
             .filter(|v| v.depends_on.contains(&table.id) && words::may_read_column(&v.query, column))
             .cloned()
             .collect();
-        let stored = self.stored_reading(table, Some(column));
+        let stored = self.statements_reading(table, Some(column));
         if !(cascade || readers.is_empty() && stored.is_empty()) {
             let readers = readers.iter().map(|v| format!("view {} depends on {object}", v.name));
             let stored = stored.iter().map(|stored| format!("{} depends on {object}", stored.name()));
-            return Err(needed(object, &readers.chain(stored).collect::<Vec<_>>()));
+            return Err(dependent_objects_error(object, &readers.chain(stored).collect::<Vec<_>>()));
         }
-        stored.iter().try_for_each(|stored| self.remove_stored(stored))?;
+        stored.iter().try_for_each(|stored| self.remove_statement(stored))?;
         for view in readers {
             // An earlier cascading drop may already have removed this view.
             if self.views.contains_key(&view.id) {
@@ -243,20 +243,20 @@ impl Catalog {
     }
 
     /// Returns the endpoints, consumers and materialized views that may read a table or one of its columns.
-    fn stored_reading(&self, table: &Table, column: Option<&str>) -> Vec<Stored> {
-        let mut stored = self.stored_on(|id| *id == table.id);
+    fn statements_reading(&self, table: &Table, column: Option<&str>) -> Vec<StoredStatement> {
+        let mut stored = self.dependent_statements(|id| *id == table.id);
         stored.retain(|stored| column.is_none_or(|column| words::may_read_column(stored.text(), column)));
         stored
     }
 
     /// Checks that no stored statement may read the table or column that is being renamed.
-    fn check_unread(&self, table: &Table, column: Option<&str>, what: &str) -> Result<()> {
-        let Some(stored) = self.stored_reading(table, column).pop() else { return Ok(()) };
+    fn check_no_statement_reads(&self, table: &Table, column: Option<&str>, what: &str) -> Result<()> {
+        let Some(stored) = self.statements_reading(table, column).pop() else { return Ok(()) };
         let hint = match stored {
-            Stored::Endpoint(_) | Stored::Materialized(..) => {
+            StoredStatement::Endpoint(_) | StoredStatement::Materialized(..) => {
                 "Drop the dependent object before the rename and recreate it afterwards."
             }
-            Stored::Consumer(_) => {
+            StoredStatement::Consumer(_) => {
                 "Use CREATE OR REPLACE CONSUMER to change its statement. Pending events are preserved."
             }
         };
@@ -265,7 +265,7 @@ impl Catalog {
 
     fn rename_column(&mut self, table: &mut Table, from: &str, to: &str) -> Result<()> {
         names::check(to)?;
-        let at = column_at(table, from)?;
+        let at = visible_column_position(table, from)?;
         if table.position_of(to).is_some() {
             return Err(Error::new(
                 ErrorKind::DuplicateColumn,
@@ -281,7 +281,7 @@ impl Catalog {
             ))
             .hint("Drop the view, rename the column, and recreate the view."));
         }
-        self.check_unread(table, Some(from), &format!("column \"{from}\""))?;
+        self.check_no_statement_reads(table, Some(from), &format!("column \"{from}\""))?;
         table.columns[at].name = to.into();
         for check in &mut table.checks {
             check.expression = words::rename_column(&check.expression, from, to);
@@ -291,7 +291,7 @@ impl Catalog {
 
     fn rename_table(&mut self, table: &mut Table, to: &str) -> Result<()> {
         names::check(to)?;
-        self.check_free(to)?;
+        self.check_name_unused(to)?;
         if let Some(view) = self.views.values().find(|v| v.depends_on.contains(&table.id)) {
             return Err(Error::unsupported(format!(
                 "cannot rename table \"{}\" because view \"{}\" reads it",
@@ -299,7 +299,7 @@ impl Catalog {
             ))
             .hint("Drop the view, rename the table, and recreate the view."));
         }
-        self.check_unread(table, None, &format!("table \"{}\"", table.name))?;
+        self.check_no_statement_reads(table, None, &format!("table \"{}\"", table.name))?;
         self.names.remove(&table.name);
         self.names.insert(to.into(), NamedObject::Table(table.id));
         table.name = to.into();
@@ -318,8 +318,8 @@ impl Catalog {
         }
         if let Some(at) = table.foreign_keys.iter().position(|k| k.name == name) {
             let key = table.foreign_keys.remove(at);
-            let replaced = table.foreign_keys.iter().any(|k| carries_derivation(&table, k));
-            if carries_derivation(&table, &key) && !replaced {
+            let replaced = table.foreign_keys.iter().any(|k| is_derivation_key(&table, k));
+            if is_derivation_key(&table, &key) && !replaced {
                 return Err(Error::new(
                     ErrorKind::DependentObjects,
                     format!(
@@ -342,6 +342,6 @@ impl Catalog {
     }
 }
 
-fn column_at(table: &Table, name: &str) -> Result<usize> {
+fn visible_column_position(table: &Table, name: &str) -> Result<usize> {
     table.position_of(name).filter(|at| !table.columns[*at].hidden).ok_or_else(|| names::no_column(table, name))
 }

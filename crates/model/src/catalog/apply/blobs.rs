@@ -1,11 +1,11 @@
 //! Creates the table that stores blob metadata.
 
-use crate::catalog::{BLOBS, Catalog, NewColumn, NewTable};
+use crate::catalog::{BLOBS_TABLE, Catalog, NewColumn, NewTable};
 use crate::{Result, SqlType};
 
 impl Catalog {
     pub(super) fn create_blobs(&mut self) -> Result<()> {
-        if self.table(BLOBS).is_some() {
+        if self.table(BLOBS_TABLE).is_some() {
             return Ok(());
         }
         let optional = |name, ty| NewColumn { not_null: false, ..NewColumn::required(name, ty) };
@@ -18,6 +18,9 @@ impl Catalog {
             optional("site", SqlType::Text),
             optional("unused_since", SqlType::TimestampTz(None)),
         ];
-        self.create_table(&NewTable { fragments: Some(1), ..NewTable::kept(BLOBS.to_owned(), columns, &["id"]) })
+        self.create_table(&NewTable {
+            fragments: Some(1),
+            ..NewTable::system_table(BLOBS_TABLE.to_owned(), columns, &["id"])
+        })
     }
 }

@@ -18,8 +18,8 @@ impl Catalog {
 
     pub(super) fn create_table(&mut self, new: &NewTable) -> Result<()> {
         names::check(&new.name)?;
-        self.check_free(&new.name)?;
-        limits::check("tables", self.tables.len(), limits::RELATIONS)?;
+        self.check_name_unused(&new.name)?;
+        limits::check("tables", self.tables.len(), limits::MAX_RELATIONS)?;
         let mut table = Table {
             id: RelationId(self.fresh_id()?),
             name: new.name.clone(),
@@ -48,7 +48,7 @@ impl Catalog {
             }
             self.add_column(&mut table, column)?;
         }
-        self.add_siblings(&mut table)?;
+        self.add_siblings_column(&mut table)?;
         self.add_key(&mut table, new)?;
         for unique in &new.uniques {
             self.add_index(&mut table, unique)?;
@@ -66,7 +66,7 @@ impl Catalog {
             let key = self.bind_foreign_key(&table, key)?;
             table.foreign_keys.push(key);
         }
-        self.complete_derived(&mut table)?;
+        self.add_derivation_constraints(&mut table)?;
         self.tables.insert(table.id, Arc::new(table));
         Ok(())
     }
@@ -77,9 +77,9 @@ impl Catalog {
         if new.name == ROW_ID_COLUMN {
             return Err(Error::new(ErrorKind::DuplicateColumn, format!("column name \"{}\" is reserved", new.name)));
         }
-        limits::check("columns in a table", table.columns.len(), limits::COLUMNS)?;
+        limits::check("columns in a table", table.columns.len(), limits::MAX_COLUMNS)?;
         check_type(&new.name, &new.ty)?;
-        if !is_of(&new.ty, &new.missing) {
+        if !value_has_type(&new.ty, &new.missing) {
             return Err(Error::new(
                 ErrorKind::DatatypeMismatch,
                 format!("column \"{}\" is of type {} but its default value is of a different type", new.name, new.ty),
@@ -141,7 +141,7 @@ impl Catalog {
         if columns.is_empty() {
             return Err(Error::new(ErrorKind::Syntax, "a primary key must have at least one column"));
         }
-        table.key = table.bind(columns, no_key_column)?;
+        table.key = table.bind(columns, missing_key_column_error)?;
         for id in &table.key {
             check_indexable(table, *id)?;
         }
@@ -152,15 +152,15 @@ impl Catalog {
             Some(name) => name.clone(),
             None => self.choose_name(&table.name, "", "pkey"),
         };
-        self.name_index(table, &name)?;
+        self.register_index_name(table, &name)?;
         table.primary_key = Some(name);
         Ok(())
     }
 
     /// Registers the name of an index, which must not be used by any other relation.
-    fn name_index(&mut self, table: &Table, name: &str) -> Result<()> {
+    fn register_index_name(&mut self, table: &Table, name: &str) -> Result<()> {
         names::check(name)?;
-        self.check_free(name)?;
+        self.check_name_unused(name)?;
         self.names.insert(name.into(), NamedObject::Index(table.id));
         Ok(())
     }
@@ -175,13 +175,13 @@ impl Catalog {
 
     /// Adds a secondary index or unique constraint.
     pub(super) fn add_index(&mut self, table: &mut Table, new: &NewIndex) -> Result<()> {
-        limits::check("indexes on a table", table.indexes.len(), limits::INDEXES)?;
+        limits::check("indexes on a table", table.indexes.len(), limits::MAX_INDEXES)?;
         if new.columns.is_empty() {
             return Err(Error::new(ErrorKind::Syntax, "an index must have at least one column"));
         }
         let columns = table.bind(&new.columns, |name| {
             if new.constraint {
-                no_key_column(name)
+                missing_key_column_error(name)
             } else {
                 Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" does not exist"))
             }
@@ -192,14 +192,14 @@ impl Catalog {
         let name = match &new.name {
             Some(name) => name.clone(),
             None => {
-                let columns = names::joined(new.columns.iter().map(String::as_str));
+                let columns = names::join_column_names(new.columns.iter().map(String::as_str));
                 self.choose_name(&table.name, &columns, if new.constraint { "key" } else { "idx" })
             }
         };
         if new.constraint && table.has_constraint(&name) {
-            return Err(exists_constraint(table, &name));
+            return Err(duplicate_constraint_error(table, &name));
         }
-        self.name_index(table, &name)?;
+        self.register_index_name(table, &name)?;
         let id = IndexId(table.next_index);
         table.next_index = table
             .next_index
@@ -213,22 +213,22 @@ impl Catalog {
 /// Adds a CHECK constraint.
 pub(super) fn add_check(table: &mut Table, name: &str, expression: &str) -> Result<()> {
     names::check(name)?;
-    limits::check("constraints on a table", table.checks.len() + table.foreign_keys.len(), limits::CONSTRAINTS)?;
+    limits::check("constraints on a table", table.checks.len() + table.foreign_keys.len(), limits::MAX_CONSTRAINTS)?;
     if table.has_constraint(name) {
-        return Err(exists_constraint(table, name));
+        return Err(duplicate_constraint_error(table, name));
     }
     table.checks.push(Check { name: name.into(), expression: expression.into() });
     Ok(())
 }
 
-pub(super) fn exists_constraint(table: &Table, name: &str) -> Error {
+pub(super) fn duplicate_constraint_error(table: &Table, name: &str) -> Error {
     Error::new(
         ErrorKind::DuplicateObject,
         format!("constraint \"{name}\" for relation \"{}\" already exists", table.name),
     )
 }
 
-fn no_key_column(name: &str) -> Error {
+fn missing_key_column_error(name: &str) -> Error {
     Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" named in key does not exist"))
 }
 
@@ -280,10 +280,10 @@ pub(super) fn check_indexable(table: &Table, id: ColumnId) -> Result<()> {
 }
 
 /// Returns true if `value` is NULL or has type `ty`.
-pub(super) fn is_of(ty: &SqlType, value: &Value) -> bool {
+pub(super) fn value_has_type(ty: &SqlType, value: &Value) -> bool {
     match (ty, value) {
         (_, Value::Null) => true,
-        (SqlType::Array(item), Value::Array(items)) => items.iter().all(|value| is_of(item, value)),
+        (SqlType::Array(item), Value::Array(items)) => items.iter().all(|value| value_has_type(item, value)),
         (ty, Value::Text(_)) => ty.has_text_values(),
         pair => matches!(
             pair,

@@ -3,7 +3,7 @@
 //! Invariant: the replicas of a fragment are on different nodes whenever there are enough nodes, because the sites of
 //! one node share a disk and fail together.
 
-use crate::catalog::{Catalog, Leaderless, Table, Topology};
+use crate::catalog::{Catalog, LeaderlessOptions, Table, Topology};
 use crate::{SiteEngine, SiteId};
 use std::collections::BTreeSet;
 
@@ -26,10 +26,10 @@ impl Catalog {
     }
 
     /// Returns the default sites for a table that has one fragment and no explicit replica count.
-    pub(super) fn default_sites_of_whole_table(&self, table: &Table) -> Vec<SiteId> {
+    pub(super) fn default_sites_for_unfragmented(&self, table: &Table) -> Vec<SiteId> {
         match table.leaderless() {
             // An explicit topology may route through any site.
-            Some(Leaderless { topology: Topology::Edges(_), .. }) => self.embedded_sites(),
+            Some(LeaderlessOptions { topology: Topology::Edges(_), .. }) => self.embedded_sites(),
             Some(options) => self.default_sites(options.write_quorum.max(options.read_quorum).max(2)),
             None => self.default_sites(2),
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 const MAX_LISTED: usize = 20;
 
 /// Formats the dependent objects, one per line.
-pub(super) fn listed(dependents: &[String]) -> String {
+pub(super) fn format_dependents(dependents: &[String]) -> String {
     let mut lines: Vec<String> = dependents.iter().take(MAX_LISTED).cloned().collect();
     if dependents.len() > MAX_LISTED {
         lines.push(format!("and {} more", dependents.len() - MAX_LISTED));
@@ -18,34 +18,34 @@ pub(super) fn listed(dependents: &[String]) -> String {
 }
 
 /// Builds PostgreSQL's error for an object that still has dependents (SQLSTATE 2BP01).
-pub(super) fn needed(object: &str, dependents: &[String]) -> Error {
+pub(super) fn dependent_objects_error(object: &str, dependents: &[String]) -> Error {
     Error::new(ErrorKind::DependentObjects, format!("cannot drop {object} because other objects depend on it"))
-        .detail(listed(dependents))
+        .detail(format_dependents(dependents))
         .hint("Use DROP ... CASCADE to drop the dependent objects too.")
 }
 
 /// A statement that is stored in the catalog and depends on the relations that it references.
-pub(super) enum Stored {
+pub(super) enum StoredStatement {
     Endpoint(Arc<Endpoint>),
     Consumer(Arc<Consumer>),
     /// The name and query of a materialized view.
     Materialized(String, String),
 }
 
-impl Stored {
+impl StoredStatement {
     pub(super) fn name(&self) -> String {
         match self {
-            Stored::Endpoint(endpoint) => format!("endpoint {}", endpoint.definition.name()),
-            Stored::Consumer(consumer) => format!("consumer {}", consumer.definition.name),
-            Stored::Materialized(name, _) => format!("materialized view {name}"),
+            StoredStatement::Endpoint(endpoint) => format!("endpoint {}", endpoint.definition.name()),
+            StoredStatement::Consumer(consumer) => format!("consumer {}", consumer.definition.name),
+            StoredStatement::Materialized(name, _) => format!("materialized view {name}"),
         }
     }
 
     pub(super) fn text(&self) -> &str {
         match self {
-            Stored::Endpoint(endpoint) => &endpoint.definition.body,
-            Stored::Consumer(consumer) => &consumer.definition.body,
-            Stored::Materialized(_, query) => query,
+            StoredStatement::Endpoint(endpoint) => &endpoint.definition.body,
+            StoredStatement::Consumer(consumer) => &consumer.definition.body,
+            StoredStatement::Materialized(_, query) => query,
         }
     }
 }
@@ -53,29 +53,31 @@ impl Stored {
 impl Catalog {
     /// Returns the endpoints, consumers and materialized views that depend on a relation for which `is_target` returns
     /// true.
-    pub(super) fn stored_on(&self, is_one: impl Fn(&RelationId) -> bool) -> Vec<Stored> {
-        let endpoints = self.endpoints.values().filter(|e| e.depends_on.iter().any(&is_one));
-        let consumers = self.consumers.values().filter(|c| c.depends_on.iter().any(&is_one));
-        let views = self.materialized.iter().filter(|(_, view)| view.depends_on.iter().any(&is_one));
-        let views = views
-            .filter_map(|(id, view)| Some(Stored::Materialized(self.tables.get(id)?.name.clone(), view.query.clone())));
-        let statements = endpoints.cloned().map(Stored::Endpoint).chain(consumers.cloned().map(Stored::Consumer));
+    pub(super) fn dependent_statements(&self, is_target: impl Fn(&RelationId) -> bool) -> Vec<StoredStatement> {
+        let endpoints = self.endpoints.values().filter(|e| e.depends_on.iter().any(&is_target));
+        let consumers = self.consumers.values().filter(|c| c.depends_on.iter().any(&is_target));
+        let views = self.materialized.iter().filter(|(_, view)| view.depends_on.iter().any(&is_target));
+        let views = views.filter_map(|(id, view)| {
+            Some(StoredStatement::Materialized(self.tables.get(id)?.name.clone(), view.query.clone()))
+        });
+        let statements =
+            endpoints.cloned().map(StoredStatement::Endpoint).chain(consumers.cloned().map(StoredStatement::Consumer));
         statements.chain(views).collect()
     }
 
-    pub(super) fn remove_stored(&mut self, stored: &Stored) -> Result<()> {
+    pub(super) fn remove_statement(&mut self, stored: &StoredStatement) -> Result<()> {
         match stored {
-            Stored::Endpoint(endpoint) => self.remove_endpoint(endpoint),
-            Stored::Consumer(consumer) => self.remove_consumer(consumer, true)?,
+            StoredStatement::Endpoint(endpoint) => self.remove_endpoint(endpoint),
+            StoredStatement::Consumer(consumer) => self.remove_consumer(consumer, true)?,
             // An earlier cascading drop may already have removed this materialized view.
-            Stored::Materialized(name, _) if self.table(name).is_some() => self.drop_table(name, true)?,
-            Stored::Materialized(..) => {}
+            StoredStatement::Materialized(name, _) if self.table(name).is_some() => self.drop_table(name, true)?,
+            StoredStatement::Materialized(..) => {}
         }
         Ok(())
     }
 
     /// Returns the views that read a relation, directly or through other views.
-    pub(super) fn views_on(&self, relation: RelationId) -> Vec<Arc<View>> {
+    pub(super) fn dependent_views(&self, relation: RelationId) -> Vec<Arc<View>> {
         let mut found = vec![];
         let mut seen = BTreeSet::from([relation]);
         let mut from = vec![relation];
@@ -91,19 +93,19 @@ impl Catalog {
     }
 
     /// Drops the views and stored statements that depend on a relation. Without `cascade`, fails if there are any.
-    pub(super) fn release_dependents(&mut self, object: &str, relation: RelationId, cascade: bool) -> Result<()> {
-        let views = self.views_on(relation);
-        let gone = |id: &RelationId| *id == relation || views.iter().any(|view| view.id == *id);
-        let stored = self.stored_on(gone);
+    pub(super) fn drop_dependents(&mut self, object: &str, relation: RelationId, cascade: bool) -> Result<()> {
+        let views = self.dependent_views(relation);
+        let is_dropped = |id: &RelationId| *id == relation || views.iter().any(|view| view.id == *id);
+        let stored = self.dependent_statements(is_dropped);
         if !(cascade || views.is_empty() && stored.is_empty()) {
             let views = views.iter().map(|view| format!("view {} depends on {object}", view.name));
             let stored = stored.iter().map(|stored| format!("{} depends on {object}", stored.name()));
-            return Err(needed(object, &views.chain(stored).collect::<Vec<_>>()));
+            return Err(dependent_objects_error(object, &views.chain(stored).collect::<Vec<_>>()));
         }
         for view in views {
             self.remove_view(&view);
         }
-        stored.iter().try_for_each(|stored| self.remove_stored(stored))
+        stored.iter().try_for_each(|stored| self.remove_statement(stored))
     }
 
     fn remove_view(&mut self, view: &View) {
@@ -119,7 +121,7 @@ impl Catalog {
             None => None,
         }
         .ok_or_else(|| Error::new(ErrorKind::UndefinedTable, format!("view \"{name}\" does not exist")))?;
-        self.release_dependents(&format!("view {name}"), view.id, cascade)?;
+        self.drop_dependents(&format!("view {name}"), view.id, cascade)?;
         self.remove_view(&view);
         Ok(())
     }

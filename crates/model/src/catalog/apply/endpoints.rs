@@ -2,7 +2,7 @@
 
 use super::limits;
 use crate::catalog::{
-    ANSWERS, Catalog, Endpoint, EndpointDefinition, NamedObject, NewColumn, NewIndex, NewTable, SYSTEM_SCHEMA,
+    Catalog, Endpoint, EndpointDefinition, NamedObject, NewColumn, NewIndex, NewTable, RESPONSES_TABLE, SYSTEM_SCHEMA,
 };
 use crate::{Error, ErrorKind, RelationId, Result, SqlType};
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ impl Catalog {
     ) -> Result<()> {
         definition.check()?;
         let name = definition.name();
-        if let Some(other) = self.endpoint_like(definition) {
+        if let Some(other) = self.conflicting_endpoint(definition) {
             let other = other.definition.name();
             return Err(Error::new(
                 ErrorKind::DuplicateObject,
@@ -28,13 +28,14 @@ impl Catalog {
             Some(NamedObject::Endpoint(id)) if replace => *id,
             Some(_) => return Err(Error::new(ErrorKind::DuplicateObject, format!("endpoint {name} already exists"))),
             None => {
-                limits::check("endpoints", self.endpoints.len(), limits::ENDPOINTS)?;
+                limits::check("endpoints", self.endpoints.len(), limits::MAX_ENDPOINTS)?;
                 RelationId(self.fresh_id()?)
             }
         };
-        self.create_answers()?;
-        let needs: Result<BTreeSet<RelationId>> = depends_on.iter().map(|name| self.relation_read(name)).collect();
-        let endpoint = Endpoint { id, definition: definition.clone(), depends_on: needs?.into_iter().collect() };
+        self.create_response_table()?;
+        let dependencies: Result<BTreeSet<RelationId>> =
+            depends_on.iter().map(|name| self.resolve_dependency(name)).collect();
+        let endpoint = Endpoint { id, definition: definition.clone(), depends_on: dependencies?.into_iter().collect() };
         self.names.insert(name, NamedObject::Endpoint(id));
         self.endpoints.insert(id, Arc::new(endpoint));
         Ok(())
@@ -54,8 +55,8 @@ impl Catalog {
     }
 
     /// Creates the table of stored responses, unless it exists.
-    pub(super) fn create_answers(&mut self) -> Result<()> {
-        if self.table(ANSWERS).is_some() {
+    pub(super) fn create_response_table(&mut self) -> Result<()> {
+        if self.table(RESPONSES_TABLE).is_some() {
             return Ok(());
         }
         let column = |(name, ty): (&str, SqlType)| NewColumn::required(name, ty);
@@ -63,15 +64,15 @@ impl Catalog {
         let texts = key.into_iter().chain(["request", "answer"]).map(|name| (name, SqlType::Text));
         let mut columns: Vec<NewColumn> = texts.map(column).collect();
         columns.push(column(("answered_at", SqlType::TimestampTz(None))));
-        let mut answers = NewTable::kept(ANSWERS.to_owned(), columns, &key);
-        answers.fragments = Some(1);
-        self.create_table(&answers)?;
+        let mut response_table = NewTable::system_table(RESPONSES_TABLE.to_owned(), columns, &key);
+        response_table.fragments = Some(1);
+        self.create_table(&response_table)?;
         let index = NewIndex {
             name: Some(format!("{SYSTEM_SCHEMA}index_answers")),
             columns: vec!["answered_at".to_owned()],
             unique: false,
             constraint: false,
         };
-        self.create_index(ANSWERS, &index)
+        self.create_index(RESPONSES_TABLE, &index)
     }
 }

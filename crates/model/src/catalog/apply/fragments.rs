@@ -7,7 +7,7 @@
 //! - If the column value alone determines the fragment (`direct`), a derived table has the same bounds as its parent,
 //!   so its rows can be placed without reading the parent.
 
-use super::create::{check_indexable, is_of};
+use super::create::{check_indexable, value_has_type};
 use super::{limits, names};
 use crate::catalog::{Allocation, Catalog, Fragment, NamedObject, NewFragment, NewFragmentation, NewTable, Table};
 use crate::{
@@ -21,7 +21,7 @@ use std::sync::Arc;
 impl Catalog {
     /// Sets the fragmentation of a new table and creates its implicit fragments. Declared fragments are added later.
     pub(super) fn fragment_table(&mut self, table: &mut Table, new: &NewTable, allocation: &Allocation) -> Result<()> {
-        let sites = self.sites_of(allocation)?;
+        let sites = self.resolve_allocation(allocation)?;
         let partition_column = |name: &str| {
             Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" named in partition key does not exist"))
         };
@@ -34,7 +34,7 @@ impl Catalog {
             ));
         }
         if new.adopted.is_some() && new.fragmentation != NewFragmentation::Copies {
-            return Err(definition("only an unfragmented table can be adopted as a whole")
+            return Err(table_definition_error("only an unfragmented table can be adopted as a whole")
                 .hint("Adopt each fragment with CREATE TABLE … PARTITION OF … OPTIONS (table '…')."));
         }
         match &new.fragmentation {
@@ -52,8 +52,10 @@ impl Catalog {
                 }
             }
             NewFragmentation::Copies => {
-                let sites = if allocation.sites.is_empty() { self.default_sites_of_whole_table(table) } else { sites };
-                let adopted = self.adopted(table, new.adopted.as_deref(), &sites, !new.foreign_keys.is_empty())?;
+                let sites =
+                    if allocation.sites.is_empty() { self.default_sites_for_unfragmented(table) } else { sites };
+                let adopted =
+                    self.resolve_adoption(table, new.adopted.as_deref(), &sites, !new.foreign_keys.is_empty())?;
                 let fragment = Fragment {
                     id: FragmentId(self.fresh_id()?),
                     name: table.name.clone(),
@@ -81,7 +83,7 @@ impl Catalog {
     }
 
     /// Validates an allocation and returns its sites, or the default sites if it specifies none.
-    pub(super) fn sites_of(&self, allocation: &Allocation) -> Result<Vec<SiteId>> {
+    pub(super) fn resolve_allocation(&self, allocation: &Allocation) -> Result<Vec<SiteId>> {
         let sites: Vec<SiteId> = if allocation.sites.is_empty() {
             self.default_sites(allocation.replicas)
         } else {
@@ -105,12 +107,12 @@ impl Catalog {
     }
 
     fn hash_fragments(&mut self, table: &mut Table, count: Option<u32>, sites: &[SiteId], replicas: u32) -> Result<()> {
-        // There are at most `limits::SITES` sites.
+        // There are at most `limits::MAX_SITES` sites.
         let modulus = count.unwrap_or(sites.len() as u32);
-        if modulus == 0 || modulus as usize > limits::FRAGMENTS {
+        if modulus == 0 || modulus as usize > limits::MAX_FRAGMENTS {
             return Err(Error::new(
                 ErrorKind::InvalidParameterValue,
-                format!("\"fragments\" must be between 1 and {}", limits::FRAGMENTS),
+                format!("\"fragments\" must be between 1 and {}", limits::MAX_FRAGMENTS),
             ));
         }
         for remainder in 0..modulus {
@@ -118,7 +120,7 @@ impl Catalog {
                 id: FragmentId(self.fresh_id()?),
                 name: format!("{}_{remainder}", table.name),
                 bounds: FragmentBounds::Hash { modulus, remainder },
-                replicas: in_turn(sites, remainder as usize, replicas),
+                replicas: round_robin_sites(sites, remainder as usize, replicas),
                 adopted: Default::default(),
                 joining: Default::default(),
                 behind: Default::default(),
@@ -144,7 +146,7 @@ impl Catalog {
             Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" named in colocate_on does not exist"))
         })?[0];
         check_indexable(table, id)?;
-        let (parent_column, direct) = meant_column(&parent, column).ok_or_else(|| {
+        let (parent_column, direct) = referenced_parent_column(&parent, column).ok_or_else(|| {
             Error::new(
                 ErrorKind::InvalidTableDefinition,
                 format!(
@@ -199,18 +201,19 @@ impl Catalog {
                 _ => error,
             });
         }
-        self.check_free(&new.name)?;
-        limits::check("fragments in a table", table.fragments.len(), limits::FRAGMENTS)?;
+        self.check_name_unused(&new.name)?;
+        limits::check("fragments in a table", table.fragments.len(), limits::MAX_FRAGMENTS)?;
         check_bounds(&table, &new.name, &new.bounds)?;
         let replicas = if new.sites.is_empty() {
             let allocation =
                 self.allocations.get(&table.id).cloned().unwrap_or(Allocation { sites: vec![], replicas: 1 });
-            in_turn(&self.sites_of(&allocation)?, table.fragments.len(), allocation.replicas)
+            round_robin_sites(&self.resolve_allocation(&allocation)?, table.fragments.len(), allocation.replicas)
         } else {
             let sites = new.sites.iter().map(|s| self.site_named(s)).collect::<Result<Vec<_>>>()?;
-            self.sites_of(&Allocation { sites, replicas: 1 })?
+            self.resolve_allocation(&Allocation { sites, replicas: 1 })?
         };
-        let adopted = self.adopted(&table, new.adopted.as_deref(), &replicas, !table.foreign_keys.is_empty())?;
+        let adopted =
+            self.resolve_adoption(&table, new.adopted.as_deref(), &replicas, !table.foreign_keys.is_empty())?;
         let fragment = Fragment {
             id: FragmentId(self.fresh_id()?),
             name: new.name.clone(),
@@ -225,11 +228,11 @@ impl Catalog {
         table.fragments.push(fragment.clone());
         let id = table.id;
         self.tables.insert(id, Arc::new(table));
-        self.mirror(id, &fragment)
+        self.add_derived_fragments(id, &fragment)
     }
 
     /// Adds a fragment that corresponds to the new `fragment` to each table derived from `parent`, recursively.
-    fn mirror(&mut self, parent: RelationId, fragment: &Fragment) -> Result<()> {
+    fn add_derived_fragments(&mut self, parent: RelationId, fragment: &Fragment) -> Result<()> {
         let parent_name = self.tables.get(&parent).map(|t| t.name.clone()).unwrap_or_default();
         for child in self.derived_from(parent) {
             let mut table = (*child).clone();
@@ -239,7 +242,7 @@ impl Catalog {
             table.fragments.push(derived.clone());
             let id = table.id;
             self.tables.insert(id, Arc::new(table));
-            self.mirror(id, &derived)?;
+            self.add_derived_fragments(id, &derived)?;
         }
         Ok(())
     }
@@ -264,21 +267,21 @@ impl Catalog {
             .hint("Use ALTER TABLE … UNSALT KEY first."));
         }
         let mut table = (**table).clone();
-        let mut users: Vec<String> = self
+        let mut dependents: Vec<String> = self
             .derived_from(table.id)
             .iter()
             .map(|t| format!("table {} is derived from table {}", t.name, table.name))
             .collect();
         // Self-references count too, because rows in other fragments may reference rows in this one.
-        users.extend(self.references_to(table.id).map(|(child, key)| {
+        dependents.extend(self.references_to(table.id).map(|(child, key)| {
             format!("constraint {} on table {} depends on table {}", key.name, child.name, table.name)
         }));
-        if !users.is_empty() {
+        if !dependents.is_empty() {
             return Err(Error::new(
                 ErrorKind::DependentObjects,
                 format!("cannot drop table {name} because other objects depend on it"),
             )
-            .detail(super::dependencies::listed(&users))
+            .detail(super::dependencies::format_dependents(&dependents))
             .hint("DELETE the fragment's rows instead, or drop the dependent objects first."));
         }
         table.fragments.remove(at);
@@ -289,7 +292,7 @@ impl Catalog {
 }
 
 /// Returns the parent column that the child's `column` refers to, and whether the value alone determines the fragment.
-fn meant_column(parent: &Table, column: &str) -> Option<(ColumnId, bool)> {
+fn referenced_parent_column(parent: &Table, column: &str) -> Option<(ColumnId, bool)> {
     let single = match &parent.fragmentation {
         Fragmentation::List(c) | Fragmentation::Derived { column: c, direct: true, .. } => Some(*c),
         Fragmentation::Range(cs) | Fragmentation::Hash(cs) if cs.len() == 1 => cs.first().copied(),
@@ -331,7 +334,7 @@ fn derived_fragment(child: &str, parent: &str, id: FragmentId, of: &Fragment, di
 
 /// Returns the replica sites of fragment `at`. Fragments are assigned round-robin, and further replicas go to the
 /// following sites.
-pub(super) fn in_turn(sites: &[SiteId], at: usize, replicas: u32) -> Vec<SiteId> {
+pub(super) fn round_robin_sites(sites: &[SiteId], at: usize, replicas: u32) -> Vec<SiteId> {
     sites.iter().cycle().skip(at % sites.len()).take(replicas as usize).copied().collect()
 }
 
@@ -342,11 +345,11 @@ fn check_partition_key(table: &Table) -> Result<()> {
     Ok(())
 }
 
-fn overlap(new: &str, old: &str) -> Error {
+fn overlap_error(new: &str, old: &str) -> Error {
     Error::new(ErrorKind::InvalidObjectDefinition, format!("partition \"{new}\" would overlap partition \"{old}\""))
 }
 
-fn definition(message: impl Into<String>) -> Error {
+fn table_definition_error(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidTableDefinition, message.into())
 }
 
@@ -368,7 +371,7 @@ fn check_bounds(table: &Table, name: &str, bounds: &FragmentBounds) -> Result<()
     };
     match (kind, bounds) {
         ("hash", FragmentBounds::Default) => {
-            return Err(definition("a hash-partitioned table may not have a default partition"));
+            return Err(table_definition_error("a hash-partitioned table may not have a default partition"));
         }
         (_, FragmentBounds::Default) => {
             if let Some(other) = table.fragments.iter().find(|f| f.bounds == FragmentBounds::Default) {
@@ -382,27 +385,29 @@ fn check_bounds(table: &Table, name: &str, bounds: &FragmentBounds) -> Result<()
             if values.is_empty() {
                 return Err(Error::new(ErrorKind::Syntax, "a list partition must have at least one value"));
             }
-            limits::check("values in a list partition", values.len() - 1, limits::LIST_VALUES)?;
-            if values.iter().any(|v| !columns.first().is_some_and(|c| is_of(&c.ty, v))) {
+            limits::check("values in a list partition", values.len() - 1, limits::MAX_LIST_VALUES)?;
+            if values.iter().any(|v| !columns.first().is_some_and(|c| value_has_type(&c.ty, v))) {
                 return Err(mistyped(0));
             }
             for other in &table.fragments {
-                if let FragmentBounds::List(theirs) = &other.bounds
-                    && values.iter().any(|v| theirs.iter().any(|t| t.matches(v)))
+                if let FragmentBounds::List(other_values) = &other.bounds
+                    && values.iter().any(|v| other_values.iter().any(|t| t.matches(v)))
                 {
-                    return Err(overlap(name, &other.name));
+                    return Err(overlap_error(name, &other.name));
                 }
             }
         }
         ("range", FragmentBounds::Range { from, to }) => {
             for (bound, word) in [(from, "FROM"), (to, "TO")] {
                 if bound.len() != columns.len() {
-                    return Err(definition(format!("{word} must specify exactly one value per partitioning column")));
+                    return Err(table_definition_error(format!(
+                        "{word} must specify exactly one value per partitioning column"
+                    )));
                 }
                 check_range_bound(bound)?;
                 for (at, value) in bound.iter().enumerate() {
                     if let RangeBound::Value(v) = value
-                        && !is_of(&columns[at].ty, v)
+                        && !value_has_type(&columns[at].ty, v)
                     {
                         return Err(mistyped(at));
                     }
@@ -420,22 +425,22 @@ fn check_bounds(table: &Table, name: &str, bounds: &FragmentBounds) -> Result<()
                     && compare_bounds(from, t) == Ordering::Less
                     && compare_bounds(f, to) == Ordering::Less
                 {
-                    return Err(overlap(name, &other.name));
+                    return Err(overlap_error(name, &other.name));
                 }
             }
         }
         ("hash", FragmentBounds::Hash { modulus, remainder }) => check_hash(table, name, *modulus, *remainder)?,
-        _ => return Err(definition(format!("invalid bound specification for a {kind} partition"))),
+        _ => return Err(table_definition_error(format!("invalid bound specification for a {kind} partition"))),
     }
     Ok(())
 }
 
 pub(super) fn check_hash(table: &Table, name: &str, modulus: u32, remainder: u32) -> Result<()> {
     if modulus == 0 {
-        return Err(definition("modulus for hash partition must be an integer value greater than zero"));
+        return Err(table_definition_error("modulus for hash partition must be an integer value greater than zero"));
     }
     if remainder >= modulus {
-        return Err(definition("remainder for hash partition must be less than modulus"));
+        return Err(table_definition_error("remainder for hash partition must be less than modulus"));
     }
     for other in &table.fragments {
         let FragmentBounds::Hash { modulus: m, remainder: r } = other.bounds else { continue };
@@ -452,7 +457,7 @@ partition \"{}\".",
             )));
         }
         if r % small == remainder % small {
-            return Err(overlap(name, &other.name));
+            return Err(overlap_error(name, &other.name));
         }
     }
     Ok(())
@@ -461,7 +466,7 @@ partition \"{}\".",
 /// Checks that a range bound contains no NULL, and that MINVALUE or MAXVALUE is followed only by the same keyword.
 fn check_range_bound(bound: &[RangeBound]) -> Result<()> {
     if bound.contains(&RangeBound::Value(Value::Null)) {
-        return Err(definition("cannot specify NULL in range bound"));
+        return Err(table_definition_error("cannot specify NULL in range bound"));
     }
     for pair in bound.windows(2) {
         if !matches!(pair[0], RangeBound::Value(_)) && pair[0] != pair[1] {

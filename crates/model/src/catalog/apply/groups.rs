@@ -5,7 +5,7 @@
 //! - No site stores a fragment twice.
 //! - A table declared with `replication = 'quorum'` has replicas only on groups.
 
-use super::fragments::in_turn;
+use super::fragments::round_robin_sites;
 use super::names;
 use crate::catalog::{
     Allocation, Catalog, CatalogCommand, GroupOptions, NewFragmentation, NewTable, Replication, Site,
@@ -14,7 +14,7 @@ use crate::{Error, ErrorKind, Result, SiteEngine, SiteId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The default number of replicas of a quorum table.
-const REPLICAS: u32 = 3;
+const DEFAULT_QUORUM_REPLICAS: u32 = 3;
 
 impl Catalog {
     /// Replaces the sites that `command` specifies for a quorum table with replica groups. Returns the commands that
@@ -24,21 +24,21 @@ impl Catalog {
     /// `InvalidParameterValue` if there are too few sites or the options conflict. `UndefinedObject` if a site does not
     /// exist.
     pub fn allocate_to_groups(&self, command: &mut CatalogCommand) -> Result<Vec<CatalogCommand>> {
-        let mut made = Groups { catalog: self.clone(), commands: vec![] };
+        let mut allocator = GroupAllocator { catalog: self.clone(), commands: vec![] };
         match command {
             CatalogCommand::CreateTable(table)
             | CatalogCommand::CreateTopic { table, .. }
-            | CatalogCommand::CreateMaterialized { table, .. } => made.for_table(table)?,
+            | CatalogCommand::CreateMaterialized { table, .. } => allocator.allocate_table(table)?,
             CatalogCommand::CreateFragment { table, fragment } => {
                 let is_quorum = self.table(table).is_some_and(|table| table.replication == Replication::Quorum);
                 let sites = self.sites_named(&fragment.sites)?;
                 if is_quorum && !sites.iter().all(|site| self.is_group(*site)) {
-                    fragment.sites = vec![made.of(&sites, &BTreeMap::new())?];
+                    fragment.sites = vec![allocator.find_or_create(&sites, &BTreeMap::new())?];
                 }
             }
             _ => {}
         }
-        Ok(made.commands)
+        Ok(allocator.commands)
     }
 
     fn sites_named(&self, names: &[String]) -> Result<Vec<SiteId>> {
@@ -51,11 +51,12 @@ impl Catalog {
         // existing groups are all on one node.
         let is_changed = |group: &&Site| before.sites.get(&group.id).is_none_or(|old| old.options != group.options);
         self.groups().filter(is_changed).try_for_each(|group| self.check_members(group))?;
-        let stored_at: BTreeMap<SiteId, Vec<SiteId>> = self.groups().map(|g| (g.id, self.stored_at(g.id))).collect();
+        let stored_at: BTreeMap<SiteId, Vec<SiteId>> =
+            self.groups().map(|g| (g.id, self.storage_sites(g.id))).collect();
         for table in self.tables.values() {
             for fragment in &table.fragments {
-                let plain = fragment.copies().find(|site| !stored_at.contains_key(site));
-                if let (Replication::Quorum, Some(site)) = (&table.replication, plain) {
+                let non_group_site = fragment.all_replicas().find(|site| !stored_at.contains_key(site));
+                if let (Replication::Quorum, Some(site)) = (&table.replication, non_group_site) {
                     return Err(invalid(format!(
                         "table \"{}\" has replication = 'quorum', but site \"{}\" is not a replica group",
                         table.name,
@@ -64,7 +65,8 @@ impl Catalog {
                     .hint("Use SELECT name FROM atoll.groups to list the replica groups."));
                 }
                 let mut seen = BTreeSet::new();
-                let mut stores = fragment.copies().flat_map(|site| stored_at.get(&site).cloned().unwrap_or(vec![site]));
+                let mut stores =
+                    fragment.all_replicas().flat_map(|site| stored_at.get(&site).cloned().unwrap_or(vec![site]));
                 if let Some(twice) = stores.find(|site| !seen.insert(*site)) {
                     return Err(invalid(format!(
                         "site \"{}\" would store fragment \"{}\" twice",
@@ -83,7 +85,7 @@ impl Catalog {
 
     fn check_members(&self, group: &Site) -> Result<()> {
         let mut members: Vec<&Site> = vec![];
-        for name in GroupOptions::of(&group.options)?.members {
+        for name in GroupOptions::parse(&group.options)?.members {
             let member = &*self.sites[&self.site_named(&name)?];
             if member.engine == SiteEngine::Quorum {
                 return Err(invalid(format!("site \"{name}\" is a replica group and cannot be a member of another")));
@@ -104,7 +106,7 @@ impl Catalog {
     }
 
     /// Checks that a site is not a member of any replica group, so that it can be dropped.
-    pub(super) fn check_no_member(&self, name: &str) -> Result<()> {
+    pub(super) fn check_not_group_member(&self, name: &str) -> Result<()> {
         let has = |group: &&Site| group.group().is_some_and(|options| options.members.iter().any(|m| m == name));
         let Some(group) = self.groups().find(has) else { return Ok(()) };
         Err(Error::new(
@@ -116,17 +118,17 @@ impl Catalog {
 }
 
 /// Finds or creates the replica groups that a command needs.
-struct Groups {
+struct GroupAllocator {
     /// The catalog, including the groups created so far.
     catalog: Catalog,
     commands: Vec<CatalogCommand>,
 }
 
-impl Groups {
-    fn for_table(&mut self, table: &mut NewTable) -> Result<()> {
+impl GroupAllocator {
+    fn allocate_table(&mut self, table: &mut NewTable) -> Result<()> {
         let named = self.catalog.sites_named(&table.sites)?;
-        let lies_at_groups = !named.is_empty() && named.iter().all(|site| self.catalog.is_group(*site));
-        let is_placed = lies_at_groups || matches!(table.fragmentation, NewFragmentation::Derived { .. });
+        let all_sites_are_groups = !named.is_empty() && named.iter().all(|site| self.catalog.is_group(*site));
+        let is_placed = all_sites_are_groups || matches!(table.fragmentation, NewFragmentation::Derived { .. });
         let makes_groups = match table.replication {
             Replication::All | Replication::Leaderless(_) => false,
             Replication::Quorum => !is_placed,
@@ -140,14 +142,14 @@ impl Groups {
         }
         let sites =
             if named.is_empty() { self.catalog.one_site_per_node(self.catalog.embedded_sites()) } else { named };
-        let sites = self.catalog.sites_of(&Allocation { sites, replicas: 1 })?;
+        let sites = self.catalog.resolve_allocation(&Allocation { sites, replicas: 1 })?;
         let replicas = match (&table.fragmentation, table.replicas) {
             (NewFragmentation::Copies, _) => sites.len() as u32,
-            (_, 1) => REPLICAS,
+            (_, 1) => DEFAULT_QUORUM_REPLICAS,
             (_, replicas) => replicas,
         };
-        if sites.len() < replicas.max(REPLICAS) as usize {
-            let needed = replicas.max(REPLICAS);
+        if sites.len() < replicas.max(DEFAULT_QUORUM_REPLICAS) as usize {
+            let needed = replicas.max(DEFAULT_QUORUM_REPLICAS);
             return Err(invalid(format!(
                 "replication = 'quorum' requires {needed} sites for this table, but found {}",
                 sites.len()
@@ -159,7 +161,7 @@ impl Groups {
         }
         let mut groups = vec![];
         for at in 0..sites.len() {
-            let group = self.of(&in_turn(&sites, at, replicas), &table.group)?;
+            let group = self.find_or_create(&round_robin_sites(&sites, at, replicas), &table.group)?;
             if !groups.contains(&group) {
                 groups.push(group);
             }
@@ -170,15 +172,16 @@ impl Groups {
     }
 
     /// Returns the name of a group with these members and options, creating the group if none exists.
-    fn of(&mut self, members: &[SiteId], options: &BTreeMap<String, String>) -> Result<String> {
+    fn find_or_create(&mut self, members: &[SiteId], options: &BTreeMap<String, String>) -> Result<String> {
         let names: Vec<String> = members.iter().map(|member| self.catalog.site_name(*member)).collect();
         let mut options = options.clone();
-        options.insert(GroupOptions::MEMBERS.to_owned(), GroupOptions::list(names.iter().map(String::as_str)));
+        options
+            .insert(GroupOptions::MEMBERS.to_owned(), GroupOptions::format_members(names.iter().map(String::as_str)));
         let unordered = |mut options: GroupOptions| {
             options.members.sort();
             options
         };
-        let wanted = Some(unordered(GroupOptions::of(&options)?));
+        let wanted = Some(unordered(GroupOptions::parse(&options)?));
         if let Some(found) = self.catalog.groups().find(|group| group.group().map(unordered) == wanted) {
             return Ok(found.name.clone());
         }

@@ -5,20 +5,21 @@
 
 use super::words::names_column;
 use crate::catalog::{
-    Catalog, Column, Conflict, Leaderless, LeaderlessChange, Merge, NewColumn, OnReplicaDown, SIBLINGS_COLUMN, Table,
+    Catalog, Column, Conflict, LeaderlessChange, LeaderlessOptions, Merge, NewColumn, OnReplicaDown, SIBLINGS_COLUMN,
+    Table,
 };
 use crate::{ColumnId, Error, ErrorKind, Fragmentation, Result, SiteEngine, SqlType};
 use std::sync::Arc;
 
 /// The first index number reserved for the storage engine, which uses these for a leaderless table's replication
 /// metadata.
-const RESERVED_INDEXES: u16 = 0xFF00;
+const FIRST_RESERVED_INDEX: u16 = 0xFF00;
 
 impl Catalog {
     /// Adds the siblings column to a new table with `conflict = 'vector'`, unless the table declares it.
-    pub(super) fn add_siblings(&mut self, table: &mut Table) -> Result<()> {
-        let shows = table.leaderless().is_some_and(|options| options.conflict == Conflict::Vector);
-        if !shows || table.position_of(SIBLINGS_COLUMN).is_some() {
+    pub(super) fn add_siblings_column(&mut self, table: &mut Table) -> Result<()> {
+        let has_siblings = table.leaderless().is_some_and(|options| options.conflict == Conflict::Vector);
+        if !has_siblings || table.position_of(SIBLINGS_COLUMN).is_some() {
             return Ok(());
         }
         self.add_column(table, &NewColumn { not_null: false, ..NewColumn::required(SIBLINGS_COLUMN, SqlType::Jsonb) })
@@ -33,12 +34,12 @@ impl Catalog {
             }
             let leaderless = |id| self.tables.get(id).filter(|parent| parent.leaderless().is_some());
             if let Some(parent) = table.foreign_keys.iter().find_map(|key| leaderless(&key.parent)) {
-                return Err(foreign_key(parent));
+                return Err(foreign_key_error(parent));
             }
             if let Fragmentation::Derived { parent, .. } = &table.fragmentation
                 && let Some(table) = leaderless(parent).or(leaderless(id))
             {
-                return Err(refused(
+                return Err(unsupported_feature_error(
                     table,
                     "colocate_with",
                     "The location of a row must be determined by its own key.",
@@ -46,20 +47,20 @@ impl Catalog {
                 .hint("Tables that use PARTITION BY HASH with the same options store equal keys on the same sites."));
             }
             let Some(options) = table.leaderless() else { continue };
-            self.check_kind(table)?;
+            self.check_leaderless_table_kind(table)?;
             check_constraints(table, options)?;
             check_columns(table, options)?;
-            self.check_copies(table, options, old)?;
+            self.check_leaderless_replicas(table, options, old)?;
         }
         Ok(())
     }
 
-    fn check_kind(&self, table: &Table) -> Result<()> {
+    fn check_leaderless_table_kind(&self, table: &Table) -> Result<()> {
         if self.topics.contains_key(&table.id) || self.materialized.contains_key(&table.id) {
             return Err(Error::unsupported("only regular tables can have replication = 'leaderless'")
                 .hint("Use replication = 'quorum', which also tolerates unavailable replicas."));
         }
-        if table.next_index > RESERVED_INDEXES {
+        if table.next_index > FIRST_RESERVED_INDEX {
             return Err(Error::new(ErrorKind::ProgramLimit, "all index numbers of this table have been used"));
         }
         if table.on_replica_down != OnReplicaDown::Refuse {
@@ -70,13 +71,18 @@ impl Catalog {
         Ok(())
     }
 
-    fn check_copies(&self, table: &Table, options: &Leaderless, old: Option<&Arc<Table>>) -> Result<()> {
+    fn check_leaderless_replicas(
+        &self,
+        table: &Table,
+        options: &LeaderlessOptions,
+        old: Option<&Arc<Table>>,
+    ) -> Result<()> {
         let has_new_options = old.and_then(|old| old.leaderless()) != Some(options);
         for fragment in &table.fragments {
-            let is_foreign = |site: &_| self.sites.get(site).is_some_and(|site| site.engine != SiteEngine::Embedded);
-            if let Some(site) = fragment.copies().find(is_foreign) {
-                let what = format!("a replica on site \"{}\"", self.site_name(site));
-                return Err(refused(table, &what, "Only embedded sites store row versions.")
+            let is_external = |site: &_| self.sites.get(site).is_some_and(|site| site.engine != SiteEngine::Embedded);
+            if let Some(site) = fragment.all_replicas().find(is_external) {
+                let feature = format!("a replica on site \"{}\"", self.site_name(site));
+                return Err(unsupported_feature_error(table, &feature, "Only embedded sites store row versions.")
                     .hint("Specify embedded sites using WITH (sites = '…')."));
             }
             // Skip existing fragments unless the options changed, so that a permanently lost replica can be replaced.
@@ -93,7 +99,7 @@ impl Catalog {
                 }
             }
             let is_new = old.and_then(|old| old.leaderless()).is_none_or(|old| old.topology != options.topology);
-            if let Some((from, to)) = options.topology.gap(&fragment.replicas).filter(|_| is_new) {
+            if let Some((from, to)) = options.topology.unreachable_pair(&fragment.replicas).filter(|_| is_new) {
                 let (from, to) = (self.site_name(from), self.site_name(to));
                 return Err(invalid(format!("the topology has no path from site \"{from}\" to site \"{to}\""))
                     .hint("Every replica must be able to reach every other, as in 'a -> b, b -> a'."));
@@ -123,7 +129,7 @@ pub(super) fn set_options(table: &mut Table, change: &LeaderlessChange) -> Resul
     Ok(())
 }
 
-fn check_constraints(table: &Table, options: &Leaderless) -> Result<()> {
+fn check_constraints(table: &Table, options: &LeaderlessOptions) -> Result<()> {
     if table.has_hidden_key() {
         return Err(Error::unsupported(format!("leaderless table \"{}\" must have a primary key", table.name))
             .detail("Replicas match their rows by primary key.")
@@ -132,7 +138,7 @@ fn check_constraints(table: &Table, options: &Leaderless) -> Result<()> {
             ));
     }
     if table.indexes.iter().any(|index| index.unique) {
-        return Err(refused(
+        return Err(unsupported_feature_error(
             table,
             "a unique constraint or index",
             "Two replicas could accept the same value for different rows.",
@@ -140,10 +146,10 @@ fn check_constraints(table: &Table, options: &Leaderless) -> Result<()> {
         .hint("Use a non-unique index, make the value the primary key, or use replication = 'quorum'."));
     }
     if !table.foreign_keys.is_empty() {
-        return Err(foreign_key(table));
+        return Err(foreign_key_error(table));
     }
     if table.fragmentation_positions().iter().any(|at| !table.key.contains(&table.columns[*at].id)) {
-        return Err(refused(
+        return Err(unsupported_feature_error(
             table,
             "partitioning by a column outside the primary key",
             "Two fragments could accept the same primary key.",
@@ -157,10 +163,10 @@ fn check_constraints(table: &Table, options: &Leaderless) -> Result<()> {
         let named: Vec<&Column> = table.columns.iter().filter(is_named).collect();
         let is_merged = |column: &&Column| options.merge_of(column.id).is_some() || is_siblings(options, column);
         if named.len() > 1 || named.iter().any(is_merged) {
-            let what = format!("check constraint \"{}\"", check.name);
-            return Err(refused(
+            let feature = format!("check constraint \"{}\"", check.name);
+            return Err(unsupported_feature_error(
                 table,
-                &what,
+                &feature,
                 "Merging values written on different replicas could violate the constraint.",
             )
             .hint(
@@ -171,7 +177,7 @@ fn check_constraints(table: &Table, options: &Leaderless) -> Result<()> {
     Ok(())
 }
 
-fn check_columns(table: &Table, options: &Leaderless) -> Result<()> {
+fn check_columns(table: &Table, options: &LeaderlessOptions) -> Result<()> {
     let merged = table.columns.iter().filter_map(|column| Some((column, options.merge_of(column.id)?)));
     for (column, merge) in merged {
         if table.key.contains(&column.id) || !column.not_null || column.generated.is_some() {
@@ -185,12 +191,18 @@ fn check_columns(table: &Table, options: &Leaderless) -> Result<()> {
     let is_indexed = |column: &&Column| table.indexes.iter().any(|index| index.columns.contains(&column.id));
     let grows = |column: &&Column| options.merge_of(column.id) == Some(Merge::Set) || is_siblings(options, column);
     if let Some(column) = table.columns.iter().filter(is_indexed).find(grows) {
-        let what = format!("an index on column \"{}\"", column.name);
-        return Err(refused(table, &what, "Merging could make a set or a list of siblings too large to index.")
-            .hint("Store each element in a separate row."));
+        let feature = format!("an index on column \"{}\"", column.name);
+        return Err(unsupported_feature_error(
+            table,
+            &feature,
+            "Merging could make a set or a list of siblings too large to index.",
+        )
+        .hint("Store each element in a separate row."));
     }
-    let holds = |c: &Column| c.ty == SqlType::Jsonb && !c.not_null && !table.key.contains(&c.id);
-    if options.conflict == Conflict::Vector && !table.columns.iter().any(|c| is_siblings(options, c) && holds(c)) {
+    let is_nullable_jsonb = |c: &Column| c.ty == SqlType::Jsonb && !c.not_null && !table.key.contains(&c.id);
+    if options.conflict == Conflict::Vector
+        && !table.columns.iter().any(|c| is_siblings(options, c) && is_nullable_jsonb(c))
+    {
         return Err(Error::unsupported(format!(
             "a table with conflict = 'vector' must have a nullable jsonb column {SIBLINGS_COLUMN}"
         )));
@@ -198,18 +210,22 @@ fn check_columns(table: &Table, options: &Leaderless) -> Result<()> {
     Ok(())
 }
 
-fn is_siblings(options: &Leaderless, column: &Column) -> bool {
+fn is_siblings(options: &LeaderlessOptions, column: &Column) -> bool {
     options.conflict == Conflict::Vector && column.name == SIBLINGS_COLUMN
 }
 
-fn foreign_key(table: &Table) -> Error {
-    refused(table, "a foreign key", "One replica could delete a row while another inserts a row that references it.")
-        .hint("Remove the foreign key, or use replication = 'quorum'.")
+fn foreign_key_error(table: &Table) -> Error {
+    unsupported_feature_error(
+        table,
+        "a foreign key",
+        "One replica could delete a row while another inserts a row that references it.",
+    )
+    .hint("Remove the foreign key, or use replication = 'quorum'.")
 }
 
-fn refused(table: &Table, what: &str, why: &str) -> Error {
-    Error::unsupported(format!("{what} is not supported with leaderless table \"{}\"", table.name))
-        .detail(why)
+fn unsupported_feature_error(table: &Table, feature: &str, detail: &str) -> Error {
+    Error::unsupported(format!("{feature} is not supported with leaderless table \"{}\"", table.name))
+        .detail(detail)
         .table(&table.name)
 }
 

@@ -3,31 +3,31 @@
 use crate::{Error, ErrorKind, Result};
 
 /// Maximum number of columns in a table, as in PostgreSQL.
-pub(super) const COLUMNS: usize = 1600;
+pub(super) const MAX_COLUMNS: usize = 1600;
 /// Maximum number of columns in a key, index or foreign key, as in PostgreSQL.
-pub(super) const KEY_COLUMNS: usize = 32;
+pub(super) const MAX_KEY_COLUMNS: usize = 32;
 /// Maximum number of secondary indexes on a table.
-pub(super) const INDEXES: usize = 256;
+pub(super) const MAX_INDEXES: usize = 256;
 /// Maximum number of CHECK and foreign key constraints on a table.
-pub(super) const CONSTRAINTS: usize = 1024;
+pub(super) const MAX_CONSTRAINTS: usize = 1024;
 /// Maximum number of fragments in a table.
-pub(super) const FRAGMENTS: usize = 4096;
+pub(super) const MAX_FRAGMENTS: usize = 4096;
 /// Maximum number of buckets for a salted key.
-pub(super) const BUCKETS: u32 = 64;
+pub(super) const MAX_BUCKETS: u32 = 64;
 /// Maximum number of values in a list fragment.
-pub(super) const LIST_VALUES: usize = 65_536;
+pub(super) const MAX_LIST_VALUES: usize = 65_536;
 /// Maximum number of tables. The same limit applies separately to views and to sequences.
-pub(super) const RELATIONS: usize = 65_536;
+pub(super) const MAX_RELATIONS: usize = 65_536;
 /// Maximum number of endpoints. Each request is matched against all of them.
-pub(super) const ENDPOINTS: usize = 4096;
+pub(super) const MAX_ENDPOINTS: usize = 4096;
 /// Maximum number of consumers. Each runs in its own task.
-pub(super) const CONSUMERS: usize = 1024;
+pub(super) const MAX_CONSUMERS: usize = 1024;
 /// Maximum number of sites.
-pub(super) const SITES: usize = 1024;
+pub(super) const MAX_SITES: usize = 1024;
 /// Maximum number of roles.
-pub(super) const ROLES: usize = 65_536;
+pub(super) const MAX_ROLES: usize = 65_536;
 /// Maximum number of entries in an access control list.
-pub(super) const ACCESS_ENTRIES: usize = 65_536;
+pub(super) const MAX_ACCESS_ENTRIES: usize = 65_536;
 
 /// Checks that one more object can be added to the `present` ones without exceeding `limit`.
 pub(super) fn check(what: &str, present: usize, limit: usize) -> Result<()> {

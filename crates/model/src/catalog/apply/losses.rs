@@ -5,7 +5,7 @@
 //! Invariant: a lost fragment has exactly one entry in `replicas` and none in `joining`, so no replica is overwritten
 //! before an operator has chosen the one to keep.
 
-use super::copies::{mark_stale, promote, state};
+use super::replica_moves::{mark_stale, prerequisite_error, promote};
 use crate::catalog::{Catalog, CatalogCommand, Fragment, Table};
 use crate::{CatalogVersion, Error, ErrorKind, Fragmentation, RelationId, Result, SiteId};
 use std::sync::Arc;
@@ -38,11 +38,15 @@ impl Table {
         self.check_not_lost(fragment)?;
         let name = &fragment.name;
         if !fragment.replicas.contains(&site) {
-            return Err(state(format!("fragment \"{name}\" has no serving replica on site \"{site_name}\""))
-                .hint("atoll.replicas lists the replicas. One that does not serve is already being rebuilt."));
+            return Err(prerequisite_error(format!(
+                "fragment \"{name}\" has no serving replica on site \"{site_name}\""
+            ))
+            .hint("atoll.replicas lists the replicas. One that does not serve is already being rebuilt."));
         }
         if fragment.replicas.len() == 1 {
-            return Err(state(format!("fragment \"{name}\" has no other serving replica to rebuild from")));
+            return Err(prerequisite_error(format!(
+                "fragment \"{name}\" has no other serving replica to rebuild from"
+            )));
         }
         Ok(())
     }
@@ -56,25 +60,27 @@ impl Catalog {
 
     pub(super) fn lose_site(&mut self, site: &str) -> Result<()> {
         let (site, since) = (self.site_named(site)?, self.next_version());
-        let has_heir_there = |table: &&Arc<Table>| table.heirs().iter().any(|heir| heir.replicas.contains(&site));
-        let splitting: Vec<RelationId> = self.tables.values().filter(has_heir_there).map(|table| table.id).collect();
-        self.give_up(&splitting);
-        let is_there = |fragment: &Fragment| fragment.written().any(|copy| copy == site);
+        let has_target_on_site =
+            |table: &&Arc<Table>| table.target_fragments().iter().any(|target| target.replicas.contains(&site));
+        let splitting: Vec<RelationId> =
+            self.tables.values().filter(has_target_on_site).map(|table| table.id).collect();
+        self.abort_repartition(&splitting);
+        let is_on_site = |fragment: &Fragment| fragment.written_replicas().any(|copy| copy == site);
         for table in self.tables.values_mut() {
-            if table.leaderless().is_none() && table.fragments.iter().any(is_there) {
-                for fragment in Arc::make_mut(table).fragments.iter_mut().filter(|f| is_there(f)) {
-                    lose_copy(fragment, site, since);
+            if table.leaderless().is_none() && table.fragments.iter().any(is_on_site) {
+                for fragment in Arc::make_mut(table).fragments.iter_mut().filter(|f| is_on_site(f)) {
+                    lose_replica(fragment, site, since);
                 }
             }
         }
         Ok(())
     }
 
-    pub(super) fn rebuild_copy(&mut self, table: &str, fragment: &str, site: &str) -> Result<()> {
+    pub(super) fn rebuild_replica(&mut self, table: &str, fragment: &str, site: &str) -> Result<()> {
         let (found, at) = self.fragment_named(Some(table), fragment)?;
         let (id, damaged, since) = (found.id, self.site_named(site)?, self.next_version());
         found.check_may_rebuild(&found.fragments[at], damaged, site)?;
-        self.change_together(id, at, |fragment| {
+        self.update_co_located_fragments(id, at, |fragment| {
             mark_stale(fragment, damaged, since);
             Ok(())
         })
@@ -84,12 +90,12 @@ impl Catalog {
         let (found, at) = self.fragment_named(Some(table), fragment)?;
         let (id, kept, since) = (found.id, self.site_named(site)?, self.next_version());
         if !self.co_located_tables(id).iter().any(|table| table.fragments[at].lost) {
-            return Err(state(format!("fragment \"{fragment}\" is not lost")));
+            return Err(prerequisite_error(format!("fragment \"{fragment}\" is not lost")));
         }
-        if !found.fragments[at].copies().any(|copy| copy == kept) {
-            return Err(state(format!("fragment \"{fragment}\" has no replica on site \"{site}\"")));
+        if !found.fragments[at].all_replicas().any(|copy| copy == kept) {
+            return Err(prerequisite_error(format!("fragment \"{fragment}\" has no replica on site \"{site}\"")));
         }
-        self.change_together(id, at, |fragment| {
+        self.update_co_located_fragments(id, at, |fragment| {
             fragment.lost = false;
             let Some(copy) = fragment.behind.remove(&kept) else { return Ok(()) };
             fragment.replicas.clone().into_iter().for_each(|other| mark_stale(fragment, other, since));
@@ -114,7 +120,7 @@ impl Catalog {
     }
 }
 
-fn lose_copy(fragment: &mut Fragment, site: SiteId, since: CatalogVersion) {
+fn lose_replica(fragment: &mut Fragment, site: SiteId, since: CatalogVersion) {
     if fragment.replicas != [site] {
         return mark_stale(fragment, site, since);
     }

@@ -1,6 +1,6 @@
 //! CREATE and REFRESH MATERIALIZED VIEW.
 
-use crate::catalog::{Catalog, Materialized, NewTable, RefreshSettings};
+use crate::catalog::{Catalog, MaterializedView, NewTable, RefreshSettings};
 use crate::{Error, ErrorKind, RelationId, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,11 +15,12 @@ impl Catalog {
         as_of: Option<i64>,
         settings: Option<RefreshSettings>,
     ) -> Result<()> {
-        let needs = depends_on.iter().map(|name| self.relation_read(name)).collect::<Result<BTreeSet<_>>>()?;
+        let dependencies =
+            depends_on.iter().map(|name| self.resolve_dependency(name)).collect::<Result<BTreeSet<_>>>()?;
         self.create_table(new)?;
         let id = self.table_named(&new.name)?.id;
-        let depends_on = needs.into_iter().collect();
-        let view = Materialized { query: query.to_owned(), depends_on, refresh, as_of, settings };
+        let depends_on = dependencies.into_iter().collect();
+        let view = MaterializedView { query: query.to_owned(), depends_on, refresh, as_of, settings };
         self.materialized.insert(id, Arc::new(view));
         Ok(())
     }

@@ -5,23 +5,23 @@ use crate::{ColumnId, Error, ErrorKind, Result, SiteId};
 use std::sync::Arc;
 
 /// The maximum length of an identifier in bytes, as in PostgreSQL (`NAMEDATALEN - 1`).
-const MAX_NAME: usize = 63;
+const MAX_IDENTIFIER_BYTES: usize = 63;
 
 /// Rejects empty names and names that PostgreSQL would truncate.
 pub(super) fn check(name: &str) -> Result<()> {
     if name.is_empty() {
         return Err(Error::new(ErrorKind::Syntax, "zero-length delimited identifier"));
     }
-    if name.len() > MAX_NAME {
+    if name.len() > MAX_IDENTIFIER_BYTES {
         return Err(Error::new(
             ErrorKind::ProgramLimit,
-            format!("identifier \"{name}\" is longer than {MAX_NAME} bytes"),
+            format!("identifier \"{name}\" is longer than {MAX_IDENTIFIER_BYTES} bytes"),
         ));
     }
     Ok(())
 }
 
-pub(super) fn exists(name: &str) -> Error {
+pub(super) fn duplicate_relation(name: &str) -> Error {
     Error::new(ErrorKind::DuplicateTable, format!("relation \"{name}\" already exists"))
 }
 
@@ -41,17 +41,17 @@ pub(super) fn no_column(table: &Table, name: &str) -> Error {
 /// `makeObjectName`.
 fn compose(first: &str, second: &str, label: &str) -> String {
     let separators = 1 + usize::from(!second.is_empty());
-    let room = MAX_NAME.saturating_sub(label.len() + separators);
+    let room = MAX_IDENTIFIER_BYTES.saturating_sub(label.len() + separators);
     let (mut a, mut b) = (first.len(), second.len());
     while a + b > room {
         if a > b { a -= 1 } else { b -= 1 }
     }
-    let (a, b) = (cut(first, a), cut(second, b));
+    let (a, b) = (truncate_bytes(first, a), truncate_bytes(second, b));
     if second.is_empty() { format!("{a}_{label}") } else { format!("{a}_{b}_{label}") }
 }
 
 /// Truncates `text` to at most `bytes` bytes, at a character boundary.
-fn cut(text: &str, bytes: usize) -> &str {
+fn truncate_bytes(text: &str, bytes: usize) -> &str {
     &text[..text.floor_char_boundary(bytes)]
 }
 
@@ -68,10 +68,10 @@ pub fn choose(first: &str, second: &str, label: &str, taken: impl Fn(&str) -> bo
 }
 
 /// Joins column names in the way that PostgreSQL does for generated index and foreign key names.
-pub(super) fn joined<'a>(columns: impl IntoIterator<Item = &'a str>) -> String {
+pub(super) fn join_column_names<'a>(columns: impl IntoIterator<Item = &'a str>) -> String {
     let mut joined = String::new();
     for column in columns {
-        if joined.len() > MAX_NAME {
+        if joined.len() > MAX_IDENTIFIER_BYTES {
             break;
         }
         if !joined.is_empty() {
@@ -92,8 +92,8 @@ impl Catalog {
     }
 
     /// Checks that no relation has this name.
-    pub(super) fn check_free(&self, name: &str) -> Result<()> {
-        if self.names.contains_key(name) { Err(exists(name)) } else { Ok(()) }
+    pub(super) fn check_name_unused(&self, name: &str) -> Result<()> {
+        if self.names.contains_key(name) { Err(duplicate_relation(name)) } else { Ok(()) }
     }
 
     pub(super) fn table_named(&self, name: &str) -> Result<Arc<Table>> {
@@ -114,8 +114,8 @@ impl Catalog {
     /// `UndefinedObject` if the site does not exist. `WrongObjectType` if it is a service.
     pub fn site_named(&self, name: &str) -> Result<SiteId> {
         self.site(name).map(|s| s.id).ok_or_else(|| {
-            if let Some(kept) = self.service(name).and_then(|site| site.engine.keeps()) {
-                return Error::new(ErrorKind::WrongObjectType, format!("site \"{name}\" stores {kept}, not tables"));
+            if let Some(content) = self.service(name).and_then(|site| site.engine.service_content()) {
+                return Error::new(ErrorKind::WrongObjectType, format!("site \"{name}\" stores {content}, not tables"));
             }
             Error::new(ErrorKind::UndefinedObject, format!("site \"{name}\" does not exist"))
                 .hint("Create it with CREATE SITE.")
@@ -143,7 +143,7 @@ impl Table {
             }
             ids.push(id);
         }
-        super::limits::check("columns in a key", ids.len().saturating_sub(1), super::limits::KEY_COLUMNS)?;
+        super::limits::check("columns in a key", ids.len().saturating_sub(1), super::limits::MAX_KEY_COLUMNS)?;
         Ok(ids)
     }
 

@@ -9,14 +9,14 @@ use crate::{Error, ErrorKind, Result};
 
 impl Catalog {
     fn securable(&self, relation: Option<&str>) -> Result<Securable> {
-        relation.map_or(Ok(Securable::Schema), |name| self.own_relation(name).map(Securable::Relation))
+        relation.map_or(Ok(Securable::Schema), |name| self.ownable_relation(name).map(Securable::Relation))
     }
 
     pub(super) fn grant(&mut self, grant: &Grant) -> Result<()> {
         self.role_named(&grant.grantor)?;
         let object = self.securable(grant.relation.as_deref())?;
         let owner = self.owner(object).to_owned();
-        let mut list = self.list_of(object);
+        let mut list = self.effective_acl(object);
         for grantee in &grant.grantees {
             if let Some(name) = grantee {
                 self.role_named(name)?;
@@ -26,13 +26,13 @@ impl Catalog {
             // The owner implicitly has all grant options.
             let grantable = grant.grantable && grantee.as_deref() != Some(&owner);
             if grantable {
-                check_circle(&list, &owner, grantee.as_deref(), grant)?;
+                check_circularity(&list, &owner, grantee.as_deref(), grant)?;
             }
             let at = list.iter().position(|e| e.grantee == *grantee && e.grantor == grant.grantor);
             let entry = match at {
                 Some(at) => &mut list[at],
                 None => {
-                    limits::check("entries in an access control list", list.len(), limits::ACCESS_ENTRIES)?;
+                    limits::check("entries in an access control list", list.len(), limits::MAX_ACCESS_ENTRIES)?;
                     list.push(AccessEntry {
                         grantee: grantee.clone(),
                         grantor: grant.grantor.clone(),
@@ -43,47 +43,55 @@ impl Catalog {
                     &mut list[last]
                 }
             };
-            entry.privileges = entry.privileges.and(grant.privileges);
+            entry.privileges = entry.privileges.union(grant.privileges);
             if grantable {
-                entry.grantable = entry.grantable.and(grant.privileges);
+                entry.grantable = entry.grantable.union(grant.privileges);
             }
         }
-        self.store_list(object, list);
+        self.store_acl(object, list);
         Ok(())
     }
 
     pub(super) fn revoke(&mut self, from: &Grant, cascade: bool) -> Result<()> {
         self.role_named(&from.grantor)?;
         let object = self.securable(from.relation.as_deref())?;
-        let mut list = self.list_of(object);
+        let mut list = self.effective_acl(object);
         let owner = self.owner(object).to_owned();
         for grantee in &from.grantees {
             if let Some(name) = grantee {
                 self.role_named(name)?;
             }
-            take(&mut list, &owner, grantee.as_deref(), &from.grantor, from.privileges, from.grantable, cascade)?;
+            revoke_recursively(
+                &mut list,
+                &owner,
+                grantee.as_deref(),
+                &from.grantor,
+                from.privileges,
+                from.grantable,
+                cascade,
+            )?;
         }
-        self.store_list(object, list);
+        self.store_acl(object, list);
         Ok(())
     }
 
     /// Revokes all of a role's privileges on an object, regardless of grantor, and those that the role has granted to
     /// others. Corresponds to PostgreSQL's `RemoveRoleFromObjectACL`, which always cascades.
     pub(super) fn revoke_all_on(&mut self, object: Securable, role: &str) -> Result<()> {
-        let Some(list) = self.stored_list(object) else { return Ok(()) };
+        let Some(list) = self.stored_acl(object) else { return Ok(()) };
         let owner = self.owner(object).to_owned();
         let mut list = list.clone();
         let grantors: Vec<String> =
             list.iter().filter(|e| e.grantee.as_deref() == Some(role)).map(|e| e.grantor.clone()).collect();
-        let all = self.privileges_on(object);
+        let all = self.applicable_privileges(object);
         for grantor in grantors {
-            take(&mut list, &owner, Some(role), &grantor, all, false, true)?;
+            revoke_recursively(&mut list, &owner, Some(role), &grantor, all, false, true)?;
         }
-        self.store_list(object, list);
+        self.store_acl(object, list);
         Ok(())
     }
 
-    fn store_list(&mut self, object: Securable, list: Vec<AccessEntry>) {
+    fn store_acl(&mut self, object: Securable, list: Vec<AccessEntry>) {
         match object {
             Securable::Relation(id) => {
                 self.access.lists.insert(id, list);
@@ -93,22 +101,22 @@ impl Catalog {
     }
 
     /// Removes the owners and access control lists of dropped relations.
-    pub(super) fn forget_access(&mut self) {
+    pub(super) fn remove_orphaned_access(&mut self) {
         let Catalog { access, tables, views, sequences, endpoints, .. } = self;
-        let there = |id: &crate::RelationId| {
+        let exists = |id: &crate::RelationId| {
             tables.contains_key(id)
                 || views.contains_key(id)
                 || sequences.contains_key(id)
                 || endpoints.contains_key(id)
         };
-        access.owners.retain(|id, _| there(id));
-        access.lists.retain(|id, _| there(id));
+        access.owners.retain(|id, _| exists(id));
+        access.lists.retain(|id, _| exists(id));
     }
 }
 
 /// Revokes privileges from a grantee, along with the grants that depend on them. With `option_only`, revokes only the
 /// grant option.
-fn take(
+fn revoke_recursively(
     list: &mut Vec<AccessEntry>,
     owner: &str,
     grantee: Option<&str>,
@@ -121,7 +129,7 @@ fn take(
         return Ok(());
     };
     let entry = &mut list[at];
-    let lost = entry.grantable.both(privileges);
+    let lost = entry.grantable.intersection(privileges);
     entry.grantable = entry.grantable.without(privileges);
     if !option_only {
         entry.privileges = entry.privileges.without(privileges);
@@ -132,36 +140,36 @@ fn take(
     let Some(grantee) = grantee.filter(|g| *g != owner) else { return Ok(()) };
     // The grantee may still hold the grant option from another grantor.
     let others = list.iter().filter(|e| e.grantee.as_deref() == Some(grantee));
-    let lost = lost.without(others.fold(Privileges::NONE, |sum, e| sum.and(e.grantable)));
-    while let Some(next) = list.iter().find(|e| e.grantor == grantee && !e.privileges.both(lost).is_empty()) {
+    let lost = lost.without(others.fold(Privileges::NONE, |sum, e| sum.union(e.grantable)));
+    while let Some(next) = list.iter().find(|e| e.grantor == grantee && !e.privileges.intersection(lost).is_empty()) {
         if !cascade {
             return Err(Error::new(ErrorKind::DependentObjects, "dependent privileges exist")
                 .hint("Use CASCADE to revoke them too."));
         }
-        let (to, given) = (next.grantee.clone(), next.privileges.both(lost));
-        take(list, owner, to.as_deref(), grantee, given, false, true)?;
+        let (to, given) = (next.grantee.clone(), next.privileges.intersection(lost));
+        revoke_recursively(list, owner, to.as_deref(), grantee, given, false, true)?;
     }
     Ok(())
 }
 
 /// Rejects circular grant options, which would let the grantor keep its option after the original grant is revoked.
-fn check_circle(list: &[AccessEntry], owner: &str, grantee: Option<&str>, grant: &Grant) -> Result<()> {
+fn check_circularity(list: &[AccessEntry], owner: &str, grantee: Option<&str>, grant: &Grant) -> Result<()> {
     let (Some(grantee), true) = (grantee, grant.grantor != owner) else { return Ok(()) };
     // The grantor must still hold the grant option once everything that derives from the grantee is removed.
     let mut rest = list.to_vec();
     while let Some(entry) = rest.iter().find(|e| e.grantee.as_deref() == Some(grantee) && !e.grantable.is_empty()) {
         let (grantor, options) = (entry.grantor.clone(), entry.grantable);
-        take(&mut rest, owner, Some(grantee), &grantor, options, true, true)?;
+        revoke_recursively(&mut rest, owner, Some(grantee), &grantor, options, true, true)?;
     }
     let own = rest.iter().filter(|e| e.grantee.as_deref() == Some(&grant.grantor));
-    if own.fold(Privileges::NONE, |sum, e| sum.and(e.grantable)).contain(grant.privileges) {
+    if own.fold(Privileges::NONE, |sum, e| sum.union(e.grantable)).contains(grant.privileges) {
         return Ok(());
     }
     Err(Error::new(ErrorKind::InvalidGrant, "grant options cannot be granted back to your own grantor"))
 }
 
 /// Replaces role `before` with `after` in a list, merging entries that end up with the same grantee and grantor.
-pub(super) fn rename(list: &mut Vec<AccessEntry>, before: &str, after: &str) {
+pub(super) fn replace_role(list: &mut Vec<AccessEntry>, before: &str, after: &str) {
     let mut renamed: Vec<AccessEntry> = Vec::with_capacity(list.len());
     for mut entry in std::mem::take(list) {
         if entry.grantee.as_deref() == Some(before) {
@@ -172,8 +180,8 @@ pub(super) fn rename(list: &mut Vec<AccessEntry>, before: &str, after: &str) {
         }
         match renamed.iter_mut().find(|e| e.grantee == entry.grantee && e.grantor == entry.grantor) {
             Some(same) => {
-                same.privileges = same.privileges.and(entry.privileges);
-                same.grantable = same.grantable.and(entry.grantable);
+                same.privileges = same.privileges.union(entry.privileges);
+                same.grantable = same.grantable.union(entry.grantable);
             }
             None => renamed.push(entry),
         }

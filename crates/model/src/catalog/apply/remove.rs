@@ -1,6 +1,6 @@
 //! DROP and TRUNCATE of tables, indexes and sequences.
 
-use super::dependencies::{listed, needed};
+use super::dependencies::{dependent_objects_error, format_dependents};
 use crate::catalog::{Catalog, Generated, NamedObject, Sequence, Table};
 use crate::{Error, ErrorKind, FragmentBounds, FragmentId, RelationId, Result};
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ impl Catalog {
             None => None,
         }
         .ok_or_else(|| Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist")))?;
-        self.release_consumers(&table, cascade)?;
+        self.drop_topic_consumers(&table, cascade)?;
         let object = format!("table {name}");
         let derived: Vec<String> =
             self.derived_from(table.id).iter().map(|t| format!("table {} is derived from {object}", t.name)).collect();
@@ -31,7 +31,7 @@ impl Catalog {
                 ErrorKind::DependentObjects,
                 format!("cannot drop {object} because other objects depend on it"),
             )
-            .detail(listed(&derived))
+            .detail(format_dependents(&derived))
             .hint("Drop the derived tables first. Their placement depends on this table."));
         }
         let children: Vec<(RelationId, String)> = self
@@ -43,19 +43,19 @@ impl Catalog {
             .collect();
         if !cascade && !children.is_empty() {
             let lines: Vec<String> = children.into_iter().map(|(_, line)| line).collect();
-            return Err(needed(&object, &lines));
+            return Err(dependent_objects_error(&object, &lines));
         }
-        self.release_dependents(&object, table.id, cascade)?;
+        self.drop_dependents(&object, table.id, cascade)?;
         for (child, _) in children {
             if let Some(child) = self.tables.get_mut(&child) {
                 Arc::make_mut(child).foreign_keys.retain(|k| k.parent != table.id);
             }
         }
-        self.forget_table(&table);
+        self.remove_table_entries(&table);
         Ok(())
     }
 
-    pub(super) fn forget_table(&mut self, table: &Table) {
+    pub(super) fn remove_table_entries(&mut self, table: &Table) {
         self.names.remove(&table.name);
         if let Some(name) = &table.primary_key {
             self.names.remove(name);
@@ -71,7 +71,7 @@ impl Catalog {
         let owned: Vec<_> =
             self.sequences.values().filter(|s| s.owned_by.is_some_and(|(t, _)| t == table.id)).cloned().collect();
         for sequence in owned {
-            self.forget_sequence(&sequence);
+            self.remove_sequence_entries(&sequence);
         }
         self.allocations.remove(&table.id);
         self.cache_ttls.remove(&table.id);
@@ -80,7 +80,7 @@ impl Catalog {
         self.tables.remove(&table.id);
     }
 
-    pub(super) fn forget_sequence(&mut self, sequence: &Sequence) {
+    pub(super) fn remove_sequence_entries(&mut self, sequence: &Sequence) {
         self.names.remove(&sequence.name);
         self.sequences.remove(&sequence.id);
     }
@@ -93,18 +93,18 @@ impl Catalog {
         }
         .ok_or_else(|| Error::new(ErrorKind::UndefinedTable, format!("sequence \"{name}\" does not exist")))?;
         let object = format!("sequence {name}");
-        let users: Vec<String> = self
+        let dependents: Vec<String> = self
             .tables
             .values()
             .flat_map(|t| t.columns.iter().map(move |c| (t, c)))
             .filter(|(_, c)| matches!(c.generated, Some(Generated::ByDefault(s) | Generated::Always(s)) if s == sequence.id))
             .map(|(t, c)| format!("default value for column {} of table {} depends on {object}", c.name, t.name))
             .collect();
-        if !users.is_empty() {
-            return Err(needed(&object, &users));
+        if !dependents.is_empty() {
+            return Err(dependent_objects_error(&object, &dependents));
         }
-        self.release_dependents(&object, sequence.id, false)?;
-        self.forget_sequence(&sequence);
+        self.drop_dependents(&object, sequence.id, false)?;
+        self.remove_sequence_entries(&sequence);
         Ok(())
     }
 
@@ -154,7 +154,7 @@ impl Catalog {
                     format!("constraint {key} on table {child} depends on index {name}")
                 })
                 .collect();
-            return Err(needed(&format!("index {name}"), &lines));
+            return Err(dependent_objects_error(&format!("index {name}"), &lines));
         }
         for (child, key) in orphaned {
             if let Some(child) = self.tables.get_mut(&child) {

@@ -20,17 +20,17 @@ impl Catalog {
         if self.roles.contains_key(name) {
             return Err(Error::new(ErrorKind::DuplicateObject, format!("role \"{name}\" already exists")));
         }
-        limits::check("roles", self.roles.len(), limits::ROLES)?;
+        limits::check("roles", self.roles.len(), limits::MAX_ROLES)?;
         let mut role = Role::new(name);
-        change(&mut role, attributes);
+        apply_attributes(&mut role, attributes);
         self.roles.insert(name.into(), Arc::new(role));
         Ok(())
     }
 
     pub(super) fn alter_role(&mut self, name: &str, attributes: &RoleChange) -> Result<()> {
         let role = self.roles.get_mut(name).ok_or_else(|| names::no_role(name))?;
-        change(Arc::make_mut(role), attributes);
-        self.check_superuser_left()
+        apply_attributes(Arc::make_mut(role), attributes);
+        self.check_superuser_remains()
     }
 
     pub(super) fn drop_role(&mut self, name: &str) -> Result<()> {
@@ -47,7 +47,7 @@ impl Catalog {
                 ErrorKind::DependentObjects,
                 format!("role \"{name}\" cannot be dropped because some objects depend on it"),
             )
-            .detail(super::dependencies::listed(&dependents))
+            .detail(super::dependencies::format_dependents(&dependents))
             .hint("Use REASSIGN OWNED, REVOKE or DROP OWNED first."));
         }
         self.roles.remove(name);
@@ -59,14 +59,14 @@ impl Catalog {
             }
         }
         self.access.members.retain(|_, members| !members.is_empty());
-        self.check_superuser_left()
+        self.check_superuser_remains()
     }
 
     /// Describes the objects that `role` owns or has privileges on.
     fn dependents_of_role(&self, role: &str) -> Vec<String> {
         let owned = self.access.owners.iter().filter(|(_, owner)| *owner == role);
-        let mut found: Vec<String> = owned.map(|(id, _)| format!("owner of {}", self.described(*id))).collect();
-        let lists = self.access.lists.iter().map(|(id, list)| (self.described(*id), list));
+        let mut found: Vec<String> = owned.map(|(id, _)| format!("owner of {}", self.describe_relation(*id))).collect();
+        let lists = self.access.lists.iter().map(|(id, list)| (self.describe_relation(*id), list));
         for (object, list) in lists.chain(self.access.schema.iter().map(|list| ("schema public".to_owned(), list))) {
             if list.iter().any(|e| e.grantee.as_deref() == Some(role) || e.grantor == role) {
                 found.push(format!("privileges for {object}"));
@@ -75,7 +75,7 @@ impl Catalog {
         found
     }
 
-    fn described(&self, id: crate::RelationId) -> String {
+    fn describe_relation(&self, id: crate::RelationId) -> String {
         match (self.tables.get(&id), self.views.get(&id), self.sequences.get(&id)) {
             (Some(table), ..) => format!("table {}", table.name),
             (_, Some(view), _) => format!("view {}", view.name),
@@ -96,7 +96,7 @@ impl Catalog {
     }
 
     /// Checks that at least one superuser can still log in.
-    fn check_superuser_left(&self) -> Result<()> {
+    fn check_superuser_remains(&self) -> Result<()> {
         if self.roles.values().any(|r| r.superuser && r.login) {
             return Ok(());
         }
@@ -109,7 +109,7 @@ impl Catalog {
         self.role_named(member)?;
         self.role_named(grantor)?;
         // Follow only explicit memberships. A superuser is implicitly a member of every role.
-        if self.reached(role, |_| true).contains(member) {
+        if self.reachable_roles(role, |_| true).contains(member) {
             return Err(Error::new(
                 ErrorKind::InvalidGrant,
                 format!("role \"{role}\" is a member of role \"{member}\""),
@@ -117,7 +117,7 @@ impl Catalog {
         }
         let members = self.access.members.entry(role.into()).or_default();
         if !members.contains_key(member) {
-            limits::check("members of a role", members.len(), limits::ROLES)?;
+            limits::check("members of a role", members.len(), limits::MAX_ROLES)?;
         }
         let admin = admin || members.get(member).is_some_and(|m| m.admin);
         members.insert(member.into(), Membership { grantor: grantor.into(), admin });
@@ -141,7 +141,7 @@ impl Catalog {
 
     pub(super) fn set_owner(&mut self, relation: &str, owner: &str) -> Result<()> {
         self.role_named(owner)?;
-        let id = self.own_relation(relation)?;
+        let id = self.ownable_relation(relation)?;
         if self.owner_of(id) == owner {
             return Ok(());
         }
@@ -168,13 +168,13 @@ impl Catalog {
         let owned = self.sequences.values().filter(|s| s.owned_by.is_some_and(|(t, _)| t == id)).map(|s| s.id);
         for object in std::iter::once(id).chain(owned.collect::<Vec<_>>()) {
             if let Some(list) = self.access.lists.get_mut(&object) {
-                super::privileges::rename(list, before, owner);
+                super::privileges::replace_role(list, before, owner);
             }
         }
     }
 
     /// Looks up a table, view, sequence or endpoint by name. Only these have their own owner and privileges.
-    pub(super) fn own_relation(&self, name: &str) -> Result<crate::RelationId> {
+    pub(super) fn ownable_relation(&self, name: &str) -> Result<crate::RelationId> {
         use crate::catalog::NamedObject as Named;
         match self.names.get(name) {
             Some(Named::Table(id) | Named::View(id) | Named::Sequence(id) | Named::Endpoint(id)) => Ok(*id),
@@ -187,8 +187,8 @@ impl Catalog {
         }
     }
 
-    pub(super) fn take_access(&mut self, relation: &str, from: &str) -> Result<()> {
-        let (id, from) = (self.own_relation(relation)?, self.own_relation(from)?);
+    pub(super) fn copy_access(&mut self, relation: &str, from: &str) -> Result<()> {
+        let (id, from) = (self.ownable_relation(relation)?, self.ownable_relation(from)?);
         match self.access.owners.get(&from).cloned() {
             Some(owner) => self.access.owners.insert(id, owner),
             None => self.access.owners.remove(&id),
@@ -230,7 +230,7 @@ impl Catalog {
         let owned = self.access.owners.iter().find(|(_, owner)| *owner == role);
         if let Some((id, _)) = owned {
             return Err(Error::unsupported("DROP OWNED of a role that owns relations is not supported")
-                .detail(format!("The role owns {}.", self.described(*id)))
+                .detail(format!("The role owns {}.", self.describe_relation(*id)))
                 .hint("Drop the objects that the role owns, or transfer them with REASSIGN OWNED."));
         }
         let objects: Vec<Securable> =
@@ -242,7 +242,7 @@ impl Catalog {
     }
 }
 
-fn change(role: &mut Role, attributes: &RoleChange) {
+fn apply_attributes(role: &mut Role, attributes: &RoleChange) {
     role.login = attributes.login.unwrap_or(role.login);
     role.superuser = attributes.superuser.unwrap_or(role.superuser);
     role.inherit = attributes.inherit.unwrap_or(role.inherit);

@@ -4,11 +4,11 @@ use crate::*;
 use std::collections::BTreeMap;
 
 mod access;
-mod copies;
 mod default_sites;
 mod groups;
 mod losses;
-mod succession;
+mod repartition;
+mod replica_moves;
 mod topics;
 
 /// A catalog to which a test applies commands.
@@ -36,7 +36,7 @@ impl Script {
                 assert_eq!(next.version.0, self.catalog.version.0 + 1);
                 assert_eq!(self.catalog.apply(&command).ok().as_ref(), Some(&next), "deterministic");
                 self.catalog = next;
-                self.consistent();
+                self.assert_consistent();
             }
             Err(e) => panic!("{command:?}: {} {} {:?}", e.kind().sqlstate(), e.message(), e.detail_text()),
         }
@@ -44,7 +44,7 @@ impl Script {
 
     /// Applies a command that must fail and returns its SQLSTATE and message.
     #[track_caller]
-    fn refused(&self, command: CatalogCommand) -> String {
+    fn error_of(&self, command: CatalogCommand) -> String {
         match self.catalog.apply(&command) {
             Ok(_) => panic!("accepted: {command:?}"),
             Err(e) => format!("{} {}", e.kind().sqlstate(), e.message()),
@@ -55,8 +55,8 @@ impl Script {
         self.ok(CatalogCommand::CreateTable(Box::new(table)));
     }
 
-    fn refuse(&self, table: NewTable) -> String {
-        self.refused(CatalogCommand::CreateTable(Box::new(table)))
+    fn create_error(&self, table: NewTable) -> String {
+        self.error_of(CatalogCommand::CreateTable(Box::new(table)))
     }
 
     fn table(&self, name: &str) -> &Table {
@@ -86,7 +86,7 @@ impl Script {
 
     /// Asserts the catalog's invariants, in particular that the name index lists exactly the named objects.
     #[track_caller]
-    fn consistent(&self) {
+    fn assert_consistent(&self) {
         let mut names: Vec<String> = vec![];
         for t in self.catalog.tables.values() {
             names.push(t.name.clone());
@@ -181,7 +181,7 @@ fn foreign(columns: &[&str], parent: &str, parent_columns: &[&str]) -> NewForeig
     }
 }
 
-fn refers(mut table: NewTable, key: NewForeignKey) -> NewTable {
+fn with_foreign_key(mut table: NewTable, key: NewForeignKey) -> NewTable {
     table.foreign_keys.push(key);
     table
 }
@@ -234,7 +234,7 @@ fn news() -> Script {
 }
 
 #[test]
-fn fragments_and_their_sites() {
+fn assigns_fragments_to_sites() {
     let mut s = news();
     assert_eq!(s.fragments("users"), ["users_bj [list of 1] @ bj", "users_hk [list of 1] @ hk bj"]);
     assert_eq!(s.fragments("reads"), ["reads_bj [with users_bj] @ bj", "reads_hk [with users_hk] @ hk bj"]);
@@ -261,30 +261,30 @@ fn fragments_and_their_sites() {
 #[test]
 fn bounds_never_overlap() {
     let mut s = news();
-    let mut refusals = vec![
-        s.refused(fragment("users", "users_bj", list(&["x"]), &[])),
-        s.refused(fragment("users", "u", list(&["x", "Beijing"]), &[])),
-        s.refused(fragment("users", "u", range(1, 2), &[])),
-        s.refused(fragment("users", "u", FragmentBounds::List(vec![Value::Int4(1)]), &[])),
-        s.refused(fragment("reads", "r", list(&["x"]), &[])),
-        s.refused(fragment("users", "u", list(&["x"]), &["nowhere"])),
+    let mut errors = vec![
+        s.error_of(fragment("users", "users_bj", list(&["x"]), &[])),
+        s.error_of(fragment("users", "u", list(&["x", "Beijing"]), &[])),
+        s.error_of(fragment("users", "u", range(1, 2), &[])),
+        s.error_of(fragment("users", "u", FragmentBounds::List(vec![Value::Int4(1)]), &[])),
+        s.error_of(fragment("reads", "r", list(&["x"]), &[])),
+        s.error_of(fragment("users", "u", list(&["x"]), &["nowhere"])),
     ];
     s.ok(fragment("users", "users_rest", FragmentBounds::Default, &[]));
-    refusals.push(s.refused(fragment("users", "u", FragmentBounds::Default, &[])));
+    errors.push(s.error_of(fragment("users", "u", FragmentBounds::Default, &[])));
     s.create(with(table("r", "a integer key"), NewFragmentation::Range(vec!["a".into()])));
     s.ok(fragment("r", "r1", range(0, 10), &[]));
     s.ok(fragment("r", "r2", range(10, 20), &[]));
-    refusals.push(s.refused(fragment("r", "r3", range(19, 30), &[])));
-    refusals.push(s.refused(fragment("r", "r3", range(30, 30), &[])));
+    errors.push(s.error_of(fragment("r", "r3", range(19, 30), &[])));
+    errors.push(s.error_of(fragment("r", "r3", range(30, 30), &[])));
     s.create(with(table("h", "a integer key"), NewFragmentation::Hash(vec!["a".into()])));
     s.ok(fragment("h", "h1", hash(4, 1), &[]));
-    refusals.push(s.refused(fragment("h", "h2", hash(2, 1), &[])));
-    refusals.push(s.refused(fragment("h", "h2", hash(6, 0), &[])));
-    refusals.push(s.refused(fragment("h", "h2", hash(4, 4), &[])));
-    refusals.push(s.refused(fragment("h", "h2", FragmentBounds::Default, &[])));
+    errors.push(s.error_of(fragment("h", "h2", hash(2, 1), &[])));
+    errors.push(s.error_of(fragment("h", "h2", hash(6, 0), &[])));
+    errors.push(s.error_of(fragment("h", "h2", hash(4, 4), &[])));
+    errors.push(s.error_of(fragment("h", "h2", FragmentBounds::Default, &[])));
     s.ok(fragment("h", "h2", hash(2, 0), &[]));
     assert_eq!(
-        refusals,
+        errors,
         [
             "42P07 relation \"users_bj\" already exists",
             "42P17 partition \"u\" would overlap partition \"users_bj\"",
@@ -304,26 +304,26 @@ fn bounds_never_overlap() {
 }
 
 #[test]
-fn tables_that_contradict_themselves() {
+fn rejects_invalid_table_definitions() {
     let mut s = news();
     let mut many = table("many", "a integer key");
     many.replicas = 5;
-    let refusals = [
-        s.refuse(table("users", "a integer")),
-        s.refuse(table("t", "a integer, a text")),
-        s.refuse(NewTable { primary_key: Some((None, vec!["b".into()])), ..table("t", "a integer") }),
-        s.refuse(NewTable { uniques: vec![index("b")], ..table("t", "a integer") }),
-        s.refuse(table("t", "a json key")),
-        s.refuse(table("t", "a numeric(39)")),
-        s.refuse(with(table("t", "a integer"), NewFragmentation::List("b".into()))),
-        s.refuse(derived(table("t", "a integer"), "users", "a")),
-        s.refuse(derived(table("t", "a integer"), "nothing", "a")),
-        s.refuse(many),
-        s.refuse(at(table("t", "a integer"), &["nowhere"])),
-        s.refuse(NewTable { fragments: Some(5000), ..table("t", "a integer") }),
+    let errors = [
+        s.create_error(table("users", "a integer")),
+        s.create_error(table("t", "a integer, a text")),
+        s.create_error(NewTable { primary_key: Some((None, vec!["b".into()])), ..table("t", "a integer") }),
+        s.create_error(NewTable { uniques: vec![index("b")], ..table("t", "a integer") }),
+        s.create_error(table("t", "a json key")),
+        s.create_error(table("t", "a numeric(39)")),
+        s.create_error(with(table("t", "a integer"), NewFragmentation::List("b".into()))),
+        s.create_error(derived(table("t", "a integer"), "users", "a")),
+        s.create_error(derived(table("t", "a integer"), "nothing", "a")),
+        s.create_error(many),
+        s.create_error(at(table("t", "a integer"), &["nowhere"])),
+        s.create_error(NewTable { fragments: Some(5000), ..table("t", "a integer") }),
     ];
     assert_eq!(
-        refusals,
+        errors,
         [
             "42P07 relation \"users\" already exists",
             "42701 column \"a\" specified more than once",
@@ -340,29 +340,35 @@ fn tables_that_contradict_themselves() {
         ]
     );
     let wide: Vec<String> = (0..1601).map(|i| format!("c{i} integer")).collect();
-    assert_eq!(s.refuse(table("wide", &wide.join(","))), "54000 there can be at most 1600 columns in a table");
+    assert_eq!(s.create_error(table("wide", &wide.join(","))), "54000 there can be at most 1600 columns in a table");
     s.create(table("wide", &wide[..1600].join(",")));
 }
 
 /// Checks which foreign keys connect rows in corresponding fragments.
 #[test]
-fn some_foreign_keys_stay_within_fragments() {
+fn detects_co_located_foreign_keys() {
     let mut s = news();
     s.create(with(at(table("articles", "aid integer key, code text unique"), &["bj", "hk"]), NewFragmentation::Copies));
     s.create(table("spread", "id integer key, other integer, tag text"));
     // Also derived from `users`, on the same column.
     s.create(derived(table("logins", "uid text key, n integer"), "users", "uid"));
     let visits = derived(table("visits", "uid text, n integer"), "users", "uid");
-    s.create(refers(refers(visits, foreign(&["uid"], "logins", &[])), foreign(&["n"], "spread", &[])));
+    s.create(with_foreign_key(
+        with_foreign_key(visits, foreign(&["uid"], "logins", &[])),
+        foreign(&["n"], "spread", &[]),
+    ));
     let likes = derived(table("likes", "uid text, aid integer, code text"), "users", "uid");
-    s.create(refers(refers(likes, foreign(&["aid"], "articles", &[])), foreign(&["code"], "articles", &["code"])));
-    s.create(refers(table("entries", "id integer key, up integer"), foreign(&["up"], "entries", &[])));
-    s.create(refers(at(table("tree", "id integer key, up integer"), &["bj"]), foreign(&["up"], "tree", &[])));
+    s.create(with_foreign_key(
+        with_foreign_key(likes, foreign(&["aid"], "articles", &[])),
+        foreign(&["code"], "articles", &["code"]),
+    ));
+    s.create(with_foreign_key(table("entries", "id integer key, up integer"), foreign(&["up"], "entries", &[])));
+    s.create(with_foreign_key(at(table("tree", "id integer key, up integer"), &["bj"]), foreign(&["up"], "tree", &[])));
     let together = |name: &str| -> Vec<String> {
         let child = s.table(name);
         let key = |key: &ForeignKey| {
             let parent = &s.catalog.tables[&key.parent];
-            let word = if s.catalog.lie_together(child, parent, key) { "beside" } else { "apart" };
+            let word = if s.catalog.is_foreign_key_co_located(child, parent, key) { "beside" } else { "apart" };
             format!("{} {word}", key.name)
         };
         child.foreign_keys.iter().map(key).collect()
@@ -372,15 +378,15 @@ fn some_foreign_keys_stay_within_fragments() {
     assert_eq!(together("entries"), ["entries_up_fkey apart"]);
     // The table has one fragment, but its hash fragmentation could produce more.
     assert_eq!(together("tree"), ["tree_up_fkey apart"]);
-    let refusals = [
-        s.refuse(refers(table("t", "tag text"), foreign(&["tag"], "spread", &["tag"]))),
-        s.refuse(refers(table("t", "tag text"), foreign(&["tag"], "spread", &[]))),
-        s.refuse(refers(table("t", "tag text"), foreign(&["nothing"], "spread", &[]))),
-        s.refuse(refers(table("t", "a integer"), foreign(&["a"], "nothing", &[]))),
-        s.refuse(refers(table("t", "a integer"), foreign(&["a"], "spread", &["id", "tag"]))),
+    let errors = [
+        s.create_error(with_foreign_key(table("t", "tag text"), foreign(&["tag"], "spread", &["tag"]))),
+        s.create_error(with_foreign_key(table("t", "tag text"), foreign(&["tag"], "spread", &[]))),
+        s.create_error(with_foreign_key(table("t", "tag text"), foreign(&["nothing"], "spread", &[]))),
+        s.create_error(with_foreign_key(table("t", "a integer"), foreign(&["a"], "nothing", &[]))),
+        s.create_error(with_foreign_key(table("t", "a integer"), foreign(&["a"], "spread", &["id", "tag"]))),
     ];
     assert_eq!(
-        refusals,
+        errors,
         [
             "42830 there is no unique constraint matching given keys for referenced table \"spread\"",
             "42804 foreign key constraint \"t_tag_fkey\" cannot be implemented",
@@ -392,31 +398,31 @@ fn some_foreign_keys_stay_within_fragments() {
 }
 
 #[test]
-fn what_others_depend_on_stays() {
+fn rejects_dropping_objects_with_dependents() {
     let mut s = news();
     s.create(with(at(table("p", "id integer key, n integer unique"), &["bj"]), NewFragmentation::Copies));
-    s.create(refers(at(table("c", "p integer"), &["bj"]), foreign(&["p"], "p", &["n"])));
+    s.create(with_foreign_key(at(table("c", "p integer"), &["bj"]), foreign(&["p"], "p", &["n"])));
     s.ok(view("v", "SELECT id FROM p", &["p"]));
     s.ok(view("w", "SELECT id FROM v", &["v"]));
-    let refusals = [
-        s.refused(drop("p", false)),
-        s.refused(drop("users", true)),
-        s.refused(drop("v", false)),
-        s.refused(drop("nothing", false)),
-        s.refused(CatalogCommand::DropView { name: "v".into(), cascade: false }),
-        s.refused(CatalogCommand::DropIndex { name: "p_pkey".into() }),
-        s.refused(alter("p", TableChange::DropConstraint { name: "p_n_key".into() })),
-        s.refused(alter("reads", TableChange::DropConstraint { name: "reads_uid_fkey".into() })),
-        s.refused(CatalogCommand::DropSite { name: "bj".into() }),
-        s.refused(CatalogCommand::DropFragment { name: "users_bj".into() }),
-        s.refused(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false }),
-        s.refused(alter("users", TableChange::DropColumn { name: "region".into(), cascade: true })),
-        s.refused(alter("p", TableChange::DropColumn { name: "n".into(), cascade: false })),
-        s.refused(alter("p", TableChange::RenameColumn { from: "id".into(), to: "x".into() })),
-        s.refused(CatalogCommand::DropRole { name: "atoll".into() }),
+    let errors = [
+        s.error_of(drop("p", false)),
+        s.error_of(drop("users", true)),
+        s.error_of(drop("v", false)),
+        s.error_of(drop("nothing", false)),
+        s.error_of(CatalogCommand::DropView { name: "v".into(), cascade: false }),
+        s.error_of(CatalogCommand::DropIndex { name: "p_pkey".into() }),
+        s.error_of(alter("p", TableChange::DropConstraint { name: "p_n_key".into() })),
+        s.error_of(alter("reads", TableChange::DropConstraint { name: "reads_uid_fkey".into() })),
+        s.error_of(CatalogCommand::DropSite { name: "bj".into() }),
+        s.error_of(CatalogCommand::DropFragment { name: "users_bj".into() }),
+        s.error_of(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false }),
+        s.error_of(alter("users", TableChange::DropColumn { name: "region".into(), cascade: true })),
+        s.error_of(alter("p", TableChange::DropColumn { name: "n".into(), cascade: false })),
+        s.error_of(alter("p", TableChange::RenameColumn { from: "id".into(), to: "x".into() })),
+        s.error_of(CatalogCommand::DropRole { name: "atoll".into() }),
     ];
     assert_eq!(
-        refusals,
+        errors,
         [
             "2BP01 cannot drop table p because other objects depend on it",
             "2BP01 cannot drop table users because other objects depend on it",
@@ -445,7 +451,7 @@ fn what_others_depend_on_stays() {
 }
 
 #[test]
-fn altered_tables() {
+fn alter_table_updates_dependent_objects() {
     let mut s = Script::new();
     let mut t = table("t", "id integer key, n integer serial, m integer unique");
     t.checks.push(("t_m_check".into(), "m > 0 AND m < n".into()));
@@ -461,7 +467,7 @@ fn altered_tables() {
     s.ok(CatalogCommand::Truncate { tables: vec!["u".into()], restart_identity: true });
     assert_ne!(s.catalog.sequence("t_n_seq").map(|q| q.id), old, "the sequence must restart");
     assert_eq!(
-        s.refused(CatalogCommand::DropSequence { name: "t_n_seq".into() }),
+        s.error_of(CatalogCommand::DropSequence { name: "t_n_seq".into() }),
         "2BP01 cannot drop sequence t_n_seq because other objects depend on it"
     );
     s.ok(alter("u", TableChange::DropColumn { name: "n".into(), cascade: false }));
@@ -470,7 +476,7 @@ fn altered_tables() {
     s.ok(alter("u", TableChange::AddColumn(column_of("measure", SqlType::Int4))));
     let ids: Vec<u16> = s.table("u").columns.iter().map(|c| c.id.0).collect();
     assert_eq!(ids, [1, 4, 5]);
-    for (change, refusal) in [
+    for (change, expected) in [
         (
             TableChange::AddColumn(column_of("id", SqlType::Int4)),
             "42701 column \"id\" of relation \"u\" already exists",
@@ -482,12 +488,12 @@ fn altered_tables() {
         (TableChange::SetNotNull { column: "id".into(), not_null: false }, "42P16 column \"id\" is in a primary key"),
         (TableChange::DropConstraint { name: "x".into() }, "42704 constraint \"x\" of relation \"u\" does not exist"),
     ] {
-        assert_eq!(s.refused(alter("u", change)), refusal);
+        assert_eq!(s.error_of(alter("u", change)), expected);
     }
 }
 
 #[test]
-fn names_are_chosen_as_postgresql_chooses_them() {
+fn generates_names_like_postgresql() {
     let mut s = Script::new();
     s.create(table("t", "a integer key, b integer unique"));
     let plain = || NewIndex { name: None, columns: vec!["a".into(), "b".into()], unique: false, constraint: false };
@@ -516,7 +522,7 @@ fn postgres_site(name: &str) -> CatalogCommand {
 }
 
 #[test]
-fn tables_of_a_site_are_adopted_once() {
+fn external_table_can_be_adopted_only_once() {
     let mut s = news();
     s.ok(postgres_site("pg"));
     s.ok(postgres_site("pg2"));
@@ -527,17 +533,17 @@ fn tables_of_a_site_are_adopted_once() {
     s.ok(adopting(part("users_pg2", "pg2", &["pg2"]), "public.users"));
     let whole = |table: NewTable| adopting(CatalogCommand::CreateTable(Box::new(table)), "shop.t");
     let there = |columns: &str| with(at(table("t", columns), &["pg"]), NewFragmentation::Copies);
-    let refusals = [
-        s.refused(adopting(part("u", "x", &["pg"]), "public.users")),
-        s.refused(adopting(part("u", "x", &["pg", "pg2"]), "public.u")),
-        s.refused(adopting(part("u", "x", &["bj"]), "public.u")),
-        s.refused(adopting(part("u", "x", &["pg"]), ".u")),
-        s.refused(whole(there("a integer"))),
-        s.refused(whole(at(table("t", "a integer key"), &["pg"]))),
-        s.refused(whole(refers(there("a integer key, uid text"), foreign(&["uid"], "users", &["uid"])))),
+    let errors = [
+        s.error_of(adopting(part("u", "x", &["pg"]), "public.users")),
+        s.error_of(adopting(part("u", "x", &["pg", "pg2"]), "public.u")),
+        s.error_of(adopting(part("u", "x", &["bj"]), "public.u")),
+        s.error_of(adopting(part("u", "x", &["pg"]), ".u")),
+        s.error_of(whole(there("a integer"))),
+        s.error_of(whole(at(table("t", "a integer key"), &["pg"]))),
+        s.error_of(whole(with_foreign_key(there("a integer key, uid text"), foreign(&["uid"], "users", &["uid"])))),
     ];
     assert_eq!(
-        refusals,
+        errors,
         [
             "42P07 table public.users of site \"pg\" is already adopted by \"users_pg\"",
             "22023 adopting a table requires exactly one site",
@@ -561,7 +567,7 @@ fn tables_of_a_site_are_adopted_once() {
 }
 
 #[test]
-fn options_of_sites_change_by_name() {
+fn alter_site_adds_sets_and_drops_options() {
     let mut s = news();
     s.ok(postgres_site("pg"));
     let change = |site: &str, changes: &[OptionChange]| CatalogCommand::AlterSite {
@@ -576,11 +582,11 @@ fn options_of_sites_change_by_name() {
     assert_eq!(options.into_iter().collect::<Vec<_>>(), [("schema".into(), "1".into()), ("url".into(), "2".into())]);
     assert_eq!(
         [
-            s.refused(change("pg", &[add("url")])),
-            s.refused(change("pg", &[set("pool_size")])),
-            s.refused(change("pg", &[OptionChange::Drop("url".into())])),
-            s.refused(change("bj", &[add("url")])),
-            s.refused(change("nowhere", &[])),
+            s.error_of(change("pg", &[add("url")])),
+            s.error_of(change("pg", &[set("pool_size")])),
+            s.error_of(change("pg", &[OptionChange::Drop("url".into())])),
+            s.error_of(change("bj", &[add("url")])),
+            s.error_of(change("nowhere", &[])),
         ],
         [
             "42710 option \"url\" provided more than once",

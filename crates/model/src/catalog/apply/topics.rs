@@ -1,6 +1,6 @@
 //! CREATE TOPIC, and CREATE and DROP CONSUMER.
 
-use super::dependencies::needed;
+use super::dependencies::dependent_objects_error;
 use super::{limits, names};
 use crate::catalog::{BrokerTopic, Catalog, Consumer, ConsumerDefinition, NewTable, Table, Topic};
 use crate::{Error, ErrorKind, RelationId, Result};
@@ -22,7 +22,7 @@ impl Catalog {
 
     pub(super) fn set_retention(&mut self, topic: &str, retention: Option<u64>) -> Result<()> {
         let id = self.topic_named(topic)?.id;
-        if self.at_broker(id).is_some() {
+        if self.broker_topic(id).is_some() {
             return Err(Error::unsupported(format!(
                 "cannot set the retention of topic \"{topic}\" because it is stored on a broker"
             ))
@@ -41,16 +41,16 @@ impl Catalog {
     }
 
     /// Rejects changes that a broker-backed topic cannot support, because its events are not stored in its table.
-    pub(super) fn check_topics_at_brokers(&self, before: &Catalog) -> Result<()> {
+    pub(super) fn check_broker_topics(&self, before: &Catalog) -> Result<()> {
         for (table, at) in self.topics.iter().filter_map(|(id, topic)| self.tables.get(id).zip(topic.broker.as_ref())) {
             let first = |table: &Table| table.fragments.first().map(|fragment| fragment.id);
-            let what = if table.primary_key.is_some() || !table.indexes.is_empty() || !table.foreign_keys.is_empty() {
+            let action = if table.primary_key.is_some() || !table.indexes.is_empty() || !table.foreign_keys.is_empty() {
                 "have keys or indexes"
             } else if at.key.iter().any(|column| table.position_of(column).is_none()) {
                 "drop or rename a partition key column"
             } else if before.tables.get(&table.id).is_some_and(|old| first(old) != first(table)) {
                 "be truncated"
-            } else if before.tables.get(&table.id).is_some_and(|old| !still_reads(old, table, at)) {
+            } else if before.tables.get(&table.id).is_some_and(|old| !is_record_compatible(old, table, at)) {
                 "be altered in a way that is incompatible with its existing records"
             } else if self.service(&at.site).is_none() {
                 "exist without its site"
@@ -58,7 +58,7 @@ impl Catalog {
                 continue;
             };
             return Err(Error::unsupported(format!(
-                "topic \"{}\" is stored on a broker and cannot {what}",
+                "topic \"{}\" is stored on a broker and cannot {action}",
                 table.name
             )));
         }
@@ -66,12 +66,13 @@ impl Catalog {
     }
 
     pub(super) fn check_no_topics_at(&self, site: &str) -> Result<()> {
-        let there = self.tables.values().filter(|table| self.at_broker(table.id).is_some_and(|at| at.site == site));
-        let lines: Vec<String> = there.map(|table| format!("topic {} depends on site {site}", table.name)).collect();
+        let on_site =
+            self.tables.values().filter(|table| self.broker_topic(table.id).is_some_and(|at| at.site == site));
+        let lines: Vec<String> = on_site.map(|table| format!("topic {} depends on site {site}", table.name)).collect();
         if lines.is_empty() {
             Ok(())
         } else {
-            Err(needed(&format!("site {site}"), &lines).hint("Drop these topics first."))
+            Err(dependent_objects_error(&format!("site {site}"), &lines).hint("Drop these topics first."))
         }
     }
 
@@ -92,16 +93,17 @@ impl Catalog {
     ) -> Result<()> {
         let name = &definition.name;
         names::check(name)?;
-        if name.len() > ConsumerDefinition::MAX_NAME {
-            let most = ConsumerDefinition::MAX_NAME;
+        if name.len() > ConsumerDefinition::MAX_NAME_BYTES {
+            let max_len = ConsumerDefinition::MAX_NAME_BYTES;
             return Err(Error::new(
                 ErrorKind::ProgramLimit,
-                format!("consumer name cannot be longer than {most} bytes"),
+                format!("consumer name cannot be longer than {max_len} bytes"),
             ));
         }
         let topic = self.topic_named(&definition.topic)?;
-        let needs = depends_on.iter().map(|name| self.relation_read(name)).collect::<Result<BTreeSet<_>>>()?;
-        let depends_on = needs.into_iter().chain([topic.id]).collect::<BTreeSet<_>>().into_iter().collect();
+        let dependencies =
+            depends_on.iter().map(|name| self.resolve_dependency(name)).collect::<Result<BTreeSet<_>>>()?;
+        let depends_on = dependencies.into_iter().chain([topic.id]).collect::<BTreeSet<_>>().into_iter().collect();
         let (id, waiting, rejected) = match self.consumer(name) {
             Some(old) if replace && old.topic == topic.id => (old.id, old.waiting, old.rejected),
             Some(old) if replace => {
@@ -115,17 +117,17 @@ impl Catalog {
                 return Err(Error::new(ErrorKind::DuplicateObject, format!("consumer {name} already exists")));
             }
             None => {
-                limits::check("consumers", self.consumers.len(), limits::CONSUMERS)?;
-                let mut made = vec![];
-                let at_broker = self.at_broker(topic.id).is_some();
-                for table in if at_broker { definition.tables_of_records() } else { definition.tables() } {
+                limits::check("consumers", self.consumers.len(), limits::MAX_CONSUMERS)?;
+                let mut created = vec![];
+                let at_broker = self.broker_topic(topic.id).is_some();
+                for table in if at_broker { definition.broker_tables() } else { definition.tables() } {
                     self.create_table(&table)?;
-                    made.push(self.table_named(&table.name)?.id);
+                    created.push(self.table_named(&table.name)?.id);
                 }
                 if !at_broker {
-                    self.topics.entry(topic.id).or_default().waiting.push(made[0]);
+                    self.topics.entry(topic.id).or_default().waiting.push(created[0]);
                 }
-                (RelationId(self.fresh_id()?), made[0], made[1])
+                (RelationId(self.fresh_id()?), created[0], created[1])
             }
         };
         let consumer = Consumer { id, definition: definition.clone(), topic: topic.id, waiting, rejected, depends_on };
@@ -144,14 +146,14 @@ impl Catalog {
     /// error otherwise.
     pub(super) fn remove_consumer(&mut self, consumer: &Consumer, cascade: bool) -> Result<()> {
         for table in [consumer.waiting, consumer.rejected] {
-            self.release_dependents(&format!("consumer {}", consumer.definition.name), table, cascade)?;
+            self.drop_dependents(&format!("consumer {}", consumer.definition.name), table, cascade)?;
         }
         if let Some(topic) = self.topics.get_mut(&consumer.topic) {
             topic.waiting.retain(|table| *table != consumer.waiting);
         }
         for table in [consumer.waiting, consumer.rejected] {
             if let Some(table) = self.tables.get(&table).cloned() {
-                self.forget_table(&table);
+                self.remove_table_entries(&table);
             }
         }
         self.consumers.remove(&consumer.id);
@@ -159,19 +161,19 @@ impl Catalog {
     }
 
     /// Drops the consumers of a topic that is being dropped. Without `cascade`, fails if there are any.
-    pub(super) fn release_consumers(&mut self, topic: &Table, cascade: bool) -> Result<()> {
+    pub(super) fn drop_topic_consumers(&mut self, topic: &Table, cascade: bool) -> Result<()> {
         let consumers: Vec<Arc<Consumer>> = self.consumers_of(topic.id).cloned().collect();
         if !cascade && !consumers.is_empty() {
             let object = format!("topic {}", topic.name);
             let lines = consumers.iter().map(|c| format!("consumer {} depends on {object}", c.definition.name));
-            return Err(needed(&object, &lines.collect::<Vec<_>>()));
+            return Err(dependent_objects_error(&object, &lines.collect::<Vec<_>>()));
         }
         consumers.iter().try_for_each(|consumer| self.remove_consumer(consumer, true))
     }
 }
 
 /// Returns true if records that match the `old` topic definition also match `new` and have the same meaning.
-fn still_reads(old: &Table, new: &Table, at: &BrokerTopic) -> bool {
+fn is_record_compatible(old: &Table, new: &Table, at: &BrokerTopic) -> bool {
     let stays = old.columns.iter().all(|column| match new.position(column.id) {
         Some(position) => new.columns[position].name == column.name,
         None => at.ignores_unknown_fields,

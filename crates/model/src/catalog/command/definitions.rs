@@ -128,7 +128,7 @@ impl NewTable {
     }
 
     /// Creates the definition of a system table.
-    pub(in crate::catalog) fn kept(name: String, columns: Vec<NewColumn>, key: &[&str]) -> Self {
+    pub(in crate::catalog) fn system_table(name: String, columns: Vec<NewColumn>, key: &[&str]) -> Self {
         // The prefix keeps the constraint name from colliding with a table name.
         let key_name = name.replacen(SYSTEM_SCHEMA, &format!("{SYSTEM_SCHEMA}key_"), 1);
         let key = key.iter().map(|&name| name.to_owned()).collect();

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a date written in a style parses back to the same date in that style.
 
-use super::{MICROS_PER_DAY, civil_from_days, two, write_time};
+use super::{MICROS_PER_DAY, civil_from_days, write_time, write_two_digits};
 use crate::Zone;
 use crate::text::number::write_int;
 use std::fmt;
@@ -95,8 +95,8 @@ pub(super) fn write(style: DateStyle, days: i64, micros: Option<i64>, zone: &str
     let (year, bc) = if year <= 0 { (1 - year, true) } else { (year, false) };
     let write_year = |out: &mut Vec<u8>| match u32::try_from(year) {
         Ok(y @ 0..=9999) => {
-            two(y / 100, out);
-            two(y % 100, out);
+            write_two_digits(y / 100, out);
+            write_two_digits(y % 100, out);
         }
         _ => write_int(year, out),
     };
@@ -111,13 +111,13 @@ pub(super) fn write(style: DateStyle, days: i64, micros: Option<i64>, zone: &str
             out.push(b' ');
             let name = MONTHS[month as usize - 1].as_bytes();
             if day_first {
-                two(day, out);
+                write_two_digits(day, out);
                 out.push(b' ');
                 out.extend_from_slice(name);
             } else {
                 out.extend_from_slice(name);
                 out.push(b' ');
-                two(day, out);
+                write_two_digits(day, out);
             }
             out.push(b' ');
             write_time(micros, out);
@@ -131,9 +131,9 @@ pub(super) fn write(style: DateStyle, days: i64, micros: Option<i64>, zone: &str
                 DateForm::Iso | DateForm::Sql => b'/',
             };
             let (first, second) = if day_first { (day, month) } else { (month, day) };
-            two(first, out);
+            write_two_digits(first, out);
             out.push(between);
-            two(second, out);
+            write_two_digits(second, out);
             out.push(between);
             write_year(out);
             if let Some(micros) = micros {
@@ -152,8 +152,8 @@ pub(super) fn write(style: DateStyle, days: i64, micros: Option<i64>, zone: &str
 }
 
 /// Writes a `timestamptz` in a non-ISO format, as local time in `zone`.
-pub(super) fn write_moment(moment: i64, zone: &Zone, out: &mut Vec<u8>) {
-    let local = zone.local(moment);
+pub(super) fn write_zoned(instant: i64, zone: &Zone, out: &mut Vec<u8>) {
+    let local = zone.to_local(instant);
     let (days, micros) = (local.div_euclid(MICROS_PER_DAY), local.rem_euclid(MICROS_PER_DAY));
-    write(zone.dates(), days, Some(micros), &zone.abbreviation(moment), out);
+    write(zone.dates(), days, Some(micros), &zone.abbreviation(instant), out);
 }

@@ -126,7 +126,7 @@ fn styles() {
 
 proptest! {
     #[test]
-    fn dates_read_back(days in *DATES.start() as i32..=2_145_000_000) {
+    fn dates_round_trip(days in *DATES.start() as i32..=2_145_000_000) {
         let text = written(|o| write_date(days, &Zone::UTC, o));
         prop_assert_eq!(parse_date(&text, &Zone::UTC).ok(), Some(days), "{}", text);
         let (y, m, d) = civil_from_days(i64::from(days));
@@ -134,7 +134,7 @@ proptest! {
     }
 
     #[test]
-    fn timestamps_read_back(micros in TIMESTAMPS) {
+    fn timestamps_round_trip(micros in TIMESTAMPS) {
         let text = written(|o| write_timestamptz(micros, &Zone::UTC, o));
         prop_assert_eq!(parse_timestamptz(&text, &Zone::UTC).ok(), Some(micros), "{}", text);
         for style in ["SQL, MDY", "SQL, DMY", "Postgres, MDY", "Postgres, DMY", "German"] {
@@ -145,7 +145,7 @@ proptest! {
     }
 
     #[test]
-    fn no_text_panics(text in ".{0,40}", close in "[-+0-9:./ TZabcjpmn,]{0,30}", days: i32, micros: i64) {
+    fn parsing_and_formatting_never_panic(text in ".{0,40}", close in "[-+0-9:./ TZabcjpmn,]{0,30}", days: i32, micros: i64) {
         for t in [&text, &close] {
             let _ = (parse_date(t, &Zone::UTC), parse_time(t), parse_timestamp(t, &Zone::UTC), parse_timestamptz(t, &Zone::UTC));
         }

@@ -2,12 +2,12 @@
 
 use super::*;
 use atoll_model::{
-    Catalog, CatalogCommand, NewColumn, NewFragment, NewFragmentation, NewTable, RangeBound, Reshape, SqlType,
-    SuccessionStep, Value,
+    Catalog, CatalogCommand, NewColumn, NewFragment, NewFragmentation, NewTable, RangeBound, RepartitionOp,
+    RepartitionStep, SqlType, Value,
 };
 use std::sync::Arc;
 
-struct World {
+struct Simulation {
     catalog: Catalog,
     policy: Policy,
     seconds: u64,
@@ -23,35 +23,35 @@ fn spread(keys: Vec<i64>, per_second: f64) -> Demand {
     demand
 }
 
-impl World {
-    fn of(fragmentation: NewFragmentation, fragments: Option<u32>) -> World {
+impl Simulation {
+    fn of(fragmentation: NewFragmentation, fragments: Option<u32>) -> Simulation {
         let (name, ty) = ("k".to_owned(), SqlType::Int8);
         let column =
             NewColumn { name, ty, not_null: true, default: None, missing: Value::Null, identity: None, merge: None };
         let table = NewTable { fragmentation, fragments, ..NewTable::new("t", vec![column]) };
-        let mut world = World { catalog: Catalog::initial(), policy: Policy::default(), seconds: 0 };
-        world.apply(CatalogCommand::CreateTable(Box::new(table)));
-        world
+        let mut sim = Simulation { catalog: Catalog::initial(), policy: Policy::default(), seconds: 0 };
+        sim.apply(CatalogCommand::CreateTable(Box::new(table)));
+        sim
     }
 
-    fn hashed(fragments: u32) -> World {
-        World::of(NewFragmentation::Hash(vec!["k".into()]), Some(fragments))
+    fn hashed(fragments: u32) -> Simulation {
+        Simulation::of(NewFragmentation::Hash(vec!["k".into()]), Some(fragments))
     }
 
-    fn ranged() -> World {
-        let mut world = World::of(NewFragmentation::Range(vec!["k".into()]), None);
+    fn ranged() -> Simulation {
+        let mut sim = Simulation::of(NewFragmentation::Range(vec!["k".into()]), None);
         let bounds = FragmentBounds::Range { from: vec![RangeBound::Min], to: vec![RangeBound::Max] };
         let fragment = NewFragment { name: "t_all".into(), bounds, sites: vec![], adopted: None };
-        world.apply(CatalogCommand::CreateFragment { table: "t".into(), fragment });
-        world
+        sim.apply(CatalogCommand::CreateFragment { table: "t".into(), fragment });
+        sim
     }
 
     fn apply(&mut self, command: CatalogCommand) {
         self.catalog = self.catalog.apply(&command).expect("the policy makes only valid decisions");
     }
 
-    fn reshape(&mut self, reshape: Reshape, by_load: bool) {
-        for step in [SuccessionStep::Begin { reshape, by_load, down: vec![] }, SuccessionStep::Switch] {
+    fn reshape(&mut self, reshape: RepartitionOp, by_load: bool) {
+        for step in [RepartitionStep::Begin { reshape, by_load, down: vec![] }, RepartitionStep::Switch] {
             self.apply(CatalogCommand::Succession { table: "t".into(), step });
         }
     }
@@ -81,9 +81,9 @@ impl World {
             let reshape = match decision {
                 Decision::Split(at) => {
                     let is_range = matches!(table.fragments[at].bounds, FragmentBounds::Range { .. });
-                    Reshape::Split { fragment: name(at), at: loads[at].halving_key().filter(|_| is_range) }
+                    RepartitionOp::Split { fragment: name(at), at: loads[at].median_key().filter(|_| is_range) }
                 }
-                Decision::Merge(a, b) => Reshape::Merge(name(a), name(b)),
+                Decision::Merge(a, b) => RepartitionOp::Merge(name(a), name(b)),
             };
             self.reshape(reshape, true);
             loads = self.loads(demand);
@@ -104,64 +104,64 @@ impl World {
 }
 
 #[test]
-fn a_hot_fragment_is_split_until_it_is_like_the_others_and_merged_when_that_is_over() {
-    let mut world = World::hashed(16);
-    let (before, skewed) = (world.table(), world.skewed(10_000.0));
-    let splits = world.run(300, &skewed);
+fn splits_hot_fragment_and_merges_it_when_load_ends() {
+    let mut sim = Simulation::hashed(16);
+    let (before, skewed) = (sim.table(), sim.skewed(10_000.0));
+    let splits = sim.run(300, &skewed);
     assert_eq!(splits[0], (3, Decision::Split(0)));
     assert!(splits.iter().all(|(_, decision)| matches!(decision, Decision::Split(_))), "{splits:?}");
     assert!((4..=12).contains(&splits.len()), "{splits:?}");
-    assert_eq!(world.run(1000, &skewed), [], "a steady load causes no further changes");
+    assert_eq!(sim.run(1000, &skewed), [], "a steady load causes no further changes");
 
-    let merges = world.run(2000, &vec![]);
-    assert_eq!((merges[0].0, merges.len()), (COLD_FOR.as_secs(), splits.len()), "{merges:?}");
+    let merges = sim.run(2000, &vec![]);
+    assert_eq!((merges[0].0, merges.len()), (MERGE_DELAY.as_secs(), splits.len()), "{merges:?}");
     let shape = |table: &Table| table.fragments.iter().map(|f| (f.name.clone(), f.bounds.clone())).collect::<Vec<_>>();
-    assert_eq!(shape(&world.table()), shape(&before));
-    assert_eq!(world.table().splitting.by_load, []);
+    assert_eq!(shape(&sim.table()), shape(&before));
+    assert_eq!(sim.table().splitting.by_load, []);
 }
 
 #[test]
-fn no_split_for_an_even_load_a_small_one_a_short_one_or_one_key() {
-    let mut world = World::hashed(8);
-    assert_eq!(world.run(100, &spread((0..4000).collect(), 1e6)), []);
-    assert_eq!(world.run(100, &world.skewed(FLOOR)), []);
+fn does_not_split_for_even_low_brief_or_single_key_load() {
+    let mut sim = Simulation::hashed(8);
+    assert_eq!(sim.run(100, &spread((0..4000).collect(), 1e6)), []);
+    assert_eq!(sim.run(100, &sim.skewed(MIN_HOT_RATE)), []);
     for _ in 0..10 {
-        assert_eq!(world.run(HOT_FOR.as_secs(), &world.skewed(1e4)), []);
-        assert_eq!(world.run(1, &vec![]), []);
+        assert_eq!(sim.run(SPLIT_DELAY.as_secs(), &sim.skewed(1e4)), []);
+        assert_eq!(sim.run(1, &vec![]), []);
     }
-    assert_eq!(world.run(100, &[spread((0..4000).collect(), 1000.0), vec![(7, 9000.0)]].concat()), []);
+    assert_eq!(sim.run(100, &[spread((0..4000).collect(), 1000.0), vec![(7, 9000.0)]].concat()), []);
 }
 
 #[test]
-fn a_load_that_sways_about_the_threshold_merges_nothing() {
-    let mut world = World::hashed(1);
+fn load_fluctuating_around_threshold_causes_no_merge() {
+    let mut sim = Simulation::hashed(1);
     let load = |per_second| spread((0..400).collect(), per_second);
-    assert_eq!(world.run(200, &load(FLOOR * 1.1)).len(), 1);
-    for per_second in [FLOOR * 0.3, FLOOR * 1.1, FLOOR * 0.3] {
-        assert_eq!(world.run(1000, &load(per_second)), []);
+    assert_eq!(sim.run(200, &load(MIN_HOT_RATE * 1.1)).len(), 1);
+    for per_second in [MIN_HOT_RATE * 0.3, MIN_HOT_RATE * 1.1, MIN_HOT_RATE * 0.3] {
+        assert_eq!(sim.run(1000, &load(per_second)), []);
     }
-    assert_eq!(world.run(1000, &load(FLOOR * 0.2)).len(), 1);
+    assert_eq!(sim.run(1000, &load(MIN_HOT_RATE * 0.2)).len(), 1);
 }
 
 #[test]
-fn what_was_declared_or_split_by_order_is_not_merged() {
-    let mut world = World::hashed(4);
-    world.reshape(Reshape::Split { fragment: "t_1".into(), at: None }, false);
-    assert_eq!(world.run(1000, &vec![]), []);
+fn does_not_merge_declared_or_manually_split_fragments() {
+    let mut sim = Simulation::hashed(4);
+    sim.reshape(RepartitionOp::Split { fragment: "t_1".into(), at: None }, false);
+    assert_eq!(sim.run(1000, &vec![]), []);
 }
 
 #[test]
-fn a_range_is_split_where_its_load_is_halved_unless_that_moves_on() {
-    let mut world = World::ranged();
-    assert_eq!(world.run(100, &(0..1000).map(|key| (key, 1.0)).collect()), []);
+fn splits_range_at_load_median_unless_load_ascends() {
+    let mut sim = Simulation::ranged();
+    assert_eq!(sim.run(100, &(0..1000).map(|key| (key, 1.0)).collect()), []);
     let demand = [spread((0..900).collect(), 200.0), spread((900..1000).collect(), 800.0)].concat();
-    assert_eq!(world.run(100, &demand), [(0, Decision::Split(0))]);
-    assert_eq!((world.place(936), world.place(938)), (0, 1));
-    assert_eq!(world.run(1000, &vec![]), [(COLD_FOR.as_secs(), Decision::Merge(0, 1))]);
+    assert_eq!(sim.run(100, &demand), [(0, Decision::Split(0))]);
+    assert_eq!((sim.place(936), sim.place(938)), (0, 1));
+    assert_eq!(sim.run(1000, &vec![]), [(MERGE_DELAY.as_secs(), Decision::Merge(0, 1))]);
 }
 
 #[test]
-fn a_table_has_a_most_of_fragments() {
-    let mut world = World::hashed(MOST_FRAGMENTS as u32 - 1);
-    assert_eq!(world.run(200, &world.skewed(1e5)).len(), 1);
+fn stops_splitting_at_fragment_limit() {
+    let mut sim = Simulation::hashed(MAX_FRAGMENTS as u32 - 1);
+    assert_eq!(sim.run(200, &sim.skewed(1e5)).len(), 1);
 }

@@ -6,7 +6,7 @@
 //! Invariant: a transaction commits only if each recorded value has a locked parent row or no longer has a child row. A
 //! violation stays recorded even after it is fixed, because a rollback to a savepoint may undo the fix.
 
-use super::ParentOrder;
+use super::ParentIndex;
 use crate::route;
 use crate::transaction::branches::Branches;
 use crate::transaction::catalog::CatalogView;
@@ -18,13 +18,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Maximum number of recorded violations.
-const MOST: usize = 1_000_000;
+const MAX_DEFERRED_CHECKS: usize = 1_000_000;
 
 /// A transaction's deferred constraint checks.
 #[derive(Default)]
 pub(crate) struct Deferred {
     modes: Modes,
-    open: Vec<Open>,
+    violations: Vec<Violation>,
 }
 
 /// The modes set by SET CONSTRAINTS. True means deferred.
@@ -35,7 +35,7 @@ pub(crate) struct Modes {
 }
 
 /// Foreign key values that had no parent row.
-struct Open {
+struct Violation {
     child: RelationId,
     key: String,
     values: Vec<Value>,
@@ -44,26 +44,26 @@ struct Open {
 }
 
 /// The deferred state at a savepoint: the modes and the number of recorded violations.
-pub(crate) type Mark = (Modes, usize);
+pub(crate) type DeferredSavepoint = (Modes, usize);
 
 impl Deferred {
-    pub(crate) fn mark(&self) -> Mark {
-        (self.modes.clone(), self.open.len())
+    pub(crate) fn mark(&self) -> DeferredSavepoint {
+        (self.modes.clone(), self.violations.len())
     }
 
-    pub(crate) fn return_to(&mut self, (modes, open): Mark) {
+    pub(crate) fn return_to(&mut self, (modes, open): DeferredSavepoint) {
         self.modes = modes;
-        self.open.truncate(open);
+        self.violations.truncate(open);
     }
 }
 
 impl Modes {
-    fn waits(&self, child: RelationId, key: &ForeignKey) -> bool {
-        let said = || self.named.get(&(child, key.name.clone())).copied().or(self.all);
+    fn is_deferred(&self, child: RelationId, key: &ForeignKey) -> bool {
+        let mode = || self.named.get(&(child, key.name.clone())).copied().or(self.all);
         match key.deferral {
             Deferral::Never => false,
-            Deferral::Immediate => said().unwrap_or(false),
-            Deferral::Deferred => said().unwrap_or(true),
+            Deferral::Immediate => mode().unwrap_or(false),
+            Deferral::Deferred => mode().unwrap_or(true),
         }
     }
 }
@@ -79,33 +79,39 @@ pub(crate) struct DeferredChecks<'a> {
 
 impl DeferredChecks<'_> {
     /// Records a foreign key violation if the constraint is deferred, and otherwise returns `error`.
-    pub(crate) fn violated(&self, child: &Table, key: &ForeignKey, values: &[Value], error: Error) -> Result<()> {
+    pub(crate) fn report_violation(
+        &self,
+        child: &Table,
+        key: &ForeignKey,
+        values: &[Value],
+        error: Error,
+    ) -> Result<()> {
         let mut deferred = self.deferred_state.lock();
-        if !deferred.modes.waits(child.id, key) {
+        if !deferred.modes.is_deferred(child.id, key) {
             return Err(error);
         }
-        if deferred.open.len() >= MOST {
+        if deferred.violations.len() >= MAX_DEFERRED_CHECKS {
             return Err(Error::new(
                 ErrorKind::OutOfMemory,
-                format!("more than {MOST} deferred foreign key checks are pending"),
+                format!("more than {MAX_DEFERRED_CHECKS} deferred foreign key checks are pending"),
             )
             .hint("Insert the referenced rows first."));
         }
-        let open = Open { child: child.id, key: key.name.clone(), values: values.to_vec(), error };
-        deferred.open.push(open);
+        let open = Violation { child: child.id, key: key.name.clone(), values: values.to_vec(), error };
+        deferred.violations.push(open);
         Ok(())
     }
 
     /// Runs all deferred checks at the end of the transaction.
     pub(crate) async fn check_all_deferred(&self) -> Result<()> {
-        if self.deferred_state.lock().open.is_empty() {
+        if self.deferred_state.lock().violations.is_empty() {
             return Ok(());
         }
         self.check_deferred(|_| true).await
     }
 
     /// Runs the deferred checks of the constraints that `filter` accepts.
-    async fn check_deferred(&self, of: impl Fn(&(RelationId, String)) -> bool) -> Result<()> {
+    async fn check_deferred(&self, filter: impl Fn(&(RelationId, String)) -> bool) -> Result<()> {
         // Take a new snapshot, because concurrent commits may have fixed a violation.
         self.statements.begin().await?;
         let definitions = self.catalog.definitions();
@@ -113,12 +119,12 @@ impl DeferredChecks<'_> {
         loop {
             let (child, key, values, error) = {
                 let deferred = self.deferred_state.lock();
-                let Some(open) = deferred.open.get(at) else { return Ok(()) };
+                let Some(open) = deferred.violations.get(at) else { return Ok(()) };
                 (open.child, open.key.clone(), open.values.clone(), open.error.clone())
             };
             at += 1;
             // Skip constraints that were dropped in the meantime.
-            let Some(child) = definitions.tables.get(&child).filter(|child| of(&(child.id, key.clone()))) else {
+            let Some(child) = definitions.tables.get(&child).filter(|child| filter(&(child.id, key.clone()))) else {
                 continue;
             };
             let Some(key) = child.foreign_keys.iter().find(|one| one.name == key) else { continue };
@@ -130,7 +136,7 @@ impl DeferredChecks<'_> {
     }
 
     async fn has_parent(&self, parent: &Arc<Table>, key: &ForeignKey, values: &[Value]) -> Result<bool> {
-        let order = ParentOrder::of(parent, &key.parent_columns)?;
+        let order = ParentIndex::of(parent, &key.parent_columns)?;
         let values: Vec<Value> = order.permutation.iter().map(|i| values[*i].clone()).collect();
         let fragments = self.placement.fragments_of_unique(parent, order.index, &values).await?;
         let values: Vec<&Value> = values.iter().collect();
@@ -143,7 +149,7 @@ impl DeferredChecks<'_> {
 
     /// Returns true if a row's parent does not exist yet and the constraint is deferred. Takes no lock, so that other
     /// transactions can insert the parent.
-    pub(crate) async fn may_come(
+    pub(crate) async fn is_parent_pending(
         &self,
         child: &Table,
         key: &ForeignKey,
@@ -151,7 +157,7 @@ impl DeferredChecks<'_> {
         values: &[Value],
         fragments: &[usize],
     ) -> Result<bool> {
-        if !self.deferred_state.lock().modes.waits(child.id, key) {
+        if !self.deferred_state.lock().modes.is_deferred(child.id, key) {
             return Ok(false);
         }
         Ok(!self.has_row(parent, fragments.iter().copied(), &key.parent_columns, values).await?)
@@ -168,7 +174,7 @@ impl DeferredChecks<'_> {
         for at in fragments {
             let replica = route::first_replica(table, at)?;
             let branch = self.branches.branch_at(replica.site).await?;
-            if !super::keys(&*branch, &replica, &positions, columns, values).await?.is_empty() {
+            if !super::matching_keys(&*branch, &replica, &positions, columns, values).await?.is_empty() {
                 return Ok(true);
             }
         }
@@ -177,7 +183,7 @@ impl DeferredChecks<'_> {
 
     /// Implements SET CONSTRAINTS. `None` means ALL.
     pub(crate) async fn set_deferred(&self, names: Option<&[String]>, deferred: bool) -> Result<()> {
-        let named = names.map(|names| find(&self.catalog.definitions(), names)).transpose()?;
+        let named = names.map(|names| find_constraints(&self.catalog.definitions(), names)).transpose()?;
         {
             let Deferred { modes, .. } = &mut *self.deferred_state.lock();
             match &named {
@@ -194,7 +200,7 @@ impl DeferredChecks<'_> {
 }
 
 /// Resolves the names of deferrable constraints.
-fn find(catalog: &Catalog, names: &[String]) -> Result<Vec<(RelationId, String)>> {
+fn find_constraints(catalog: &Catalog, names: &[String]) -> Result<Vec<(RelationId, String)>> {
     let mut found = vec![];
     for name in names {
         let before = found.len();

@@ -9,7 +9,7 @@ pub(super) mod deferred;
 use super::branches::Branches;
 use super::placement::Placement;
 use crate::context::NodeContext;
-use crate::definitions::Definitions;
+use crate::indexed_catalog::Definitions;
 use crate::route;
 use crate::rows::{self, Describe};
 use atoll_model::{ColumnId, Error, ErrorKind, IndexId, Result, Row, SqlType, Table, Value};
@@ -20,17 +20,17 @@ use futures::future::join_all;
 use std::sync::Arc;
 
 /// Maximum number of concurrent lookups at other participants.
-const LOOKUPS: usize = 256;
+const MAX_CONCURRENT_LOOKUPS: usize = 256;
 
 /// Values to look up for a uniqueness or foreign key check.
 struct Lookup<K> {
-    what: K,
+    constraint: K,
     at: usize,
     values: Vec<Value>,
 }
 
 /// A unique index whose equal values could be stored in different fragments.
-struct Spanning<'a> {
+struct GlobalUniqueIndex<'a> {
     index: Option<IndexId>,
     name: &'a str,
     columns: &'a [ColumnId],
@@ -41,7 +41,7 @@ struct Spanning<'a> {
 pub(super) struct PendingChecks<'t> {
     table: &'t Arc<Table>,
     definitions: &'t Definitions,
-    indexes: Vec<Spanning<'t>>,
+    indexes: Vec<GlobalUniqueIndex<'t>>,
     references: Vec<Reference>,
     unique_values: Vec<Lookup<usize>>,
     parent_keys: Vec<Lookup<usize>>,
@@ -49,20 +49,20 @@ pub(super) struct PendingChecks<'t> {
 
 impl<'t> PendingChecks<'t> {
     pub(super) fn new(table: &'t Arc<Table>, definitions: &'t Definitions) -> Result<Self> {
-        let (indexes, references) = (spanning(table), parents(table, definitions)?);
+        let (indexes, references) = (global_unique_indexes(table), foreign_key_references(table, definitions)?);
         Ok(PendingChecks { table, definitions, indexes, references, unique_values: vec![], parent_keys: vec![] })
     }
 
     /// Adds the checks for a row that is written to the fragment at position `at`.
     pub(super) fn add(&mut self, old: Option<&Row>, new: &Row, at: usize) {
-        for (what, index) in self.indexes.iter().enumerate() {
-            if let Some(values) = fresh_values(old, new, &index.positions) {
-                self.unique_values.push(Lookup { what, at, values });
+        for (constraint, index) in self.indexes.iter().enumerate() {
+            if let Some(values) = changed_values(old, new, &index.positions) {
+                self.unique_values.push(Lookup { constraint, at, values });
             }
         }
-        for (what, reference) in self.references.iter().enumerate() {
-            if let Some(values) = fresh_values(old, new, &reference.child_positions) {
-                self.parent_keys.push(Lookup { what, at, values });
+        for (constraint, reference) in self.references.iter().enumerate() {
+            if let Some(values) = changed_values(old, new, &reference.child_positions) {
+                self.parent_keys.push(Lookup { constraint, at, values });
             }
         }
     }
@@ -79,18 +79,19 @@ pub(super) struct ConstraintChecker<'a> {
 impl ConstraintChecker<'_> {
     /// Checks that no new unique value exists in another fragment.
     pub(super) async fn check_unique(&self, checks: &PendingChecks<'_>) -> Result<()> {
-        self.check_all_elsewhere(checks.table, &checks.indexes, &checks.unique_values).await
+        self.check_global_uniqueness(checks.table, &checks.indexes, &checks.unique_values).await
     }
 
     /// Checks that every new foreign key value has a parent row, and locks that row.
     pub(super) async fn check_foreign_keys(&self, checks: &PendingChecks<'_>) -> Result<()> {
         let PendingChecks { table, definitions, references, parent_keys, .. } = checks;
-        for batch in parent_keys.chunks(self.lookups_at_once()) {
+        for batch in parent_keys.chunks(self.lookup_concurrency()) {
             if let [key] = batch {
-                self.check_parent(table, &references[key.what], key, definitions).await?;
+                self.check_parent(table, &references[key.constraint], key, definitions).await?;
                 continue;
             }
-            let lookups = batch.iter().map(|key| self.check_parent(table, &references[key.what], key, definitions));
+            let lookups =
+                batch.iter().map(|key| self.check_parent(table, &references[key.constraint], key, definitions));
             // Run every lookup to completion, even after a failure, so that none is cancelled halfway.
             join_all(lookups).await.into_iter().collect::<Result<()>>()?;
         }
@@ -107,51 +108,53 @@ impl ConstraintChecker<'_> {
     ) -> Result<()> {
         let (parent, order) = (&reference.parent, &reference.order);
         let values: Vec<Value> = order.permutation.iter().map(|i| lookup.values[*i].clone()).collect();
-        let fragments = if definitions.lie_together(table, reference.key) {
+        let fragments = if definitions.is_co_located_key(table, reference.key) {
             vec![lookup.at]
         } else {
             self.placement.fragments_of_unique(parent, order.index, &values).await?
         };
         let key = &table.foreign_keys[reference.key];
         let values: Vec<&Value> = values.iter().collect();
-        if !self.deferred.may_come(table, key, parent, &lookup.values, &fragments).await?
+        if !self.deferred.is_parent_pending(table, key, parent, &lookup.values, &fragments).await?
             && self.placement.locked_parent(parent, order.index, &values, fragments.into_iter()).await?.is_some()
         {
             return Ok(());
         }
         let missing = missing_parent(table, &key.name, &key.columns, &lookup.values, parent);
-        self.deferred.violated(table, key, &lookup.values, missing)
+        self.deferred.report_violation(table, key, &lookup.values, missing)
     }
 
     /// Returns the number of lookups to run concurrently. Concurrency helps only if lookups need a round trip.
-    fn lookups_at_once(&self) -> usize {
-        if self.node.coordinator.is_alone() { 1 } else { LOOKUPS }
+    fn lookup_concurrency(&self) -> usize {
+        if self.node.coordinator.has_single_participant() { 1 } else { MAX_CONCURRENT_LOOKUPS }
     }
 
     /// Checks that none of the values exists in a fragment other than its own.
-    async fn check_all_elsewhere(
+    async fn check_global_uniqueness(
         &self,
         table: &Arc<Table>,
-        orders: &[Spanning<'_>],
+        orders: &[GlobalUniqueIndex<'_>],
         values: &[Lookup<usize>],
     ) -> Result<()> {
-        for some in values.chunks(self.lookups_at_once()) {
-            if let [x] = some {
-                self.check_elsewhere(table, &orders[x.what], x.at, &x.values).await?;
+        for chunk in values.chunks(self.lookup_concurrency()) {
+            if let [x] = chunk {
+                self.check_absent_from_other_fragments(table, &orders[x.constraint], x.at, &x.values).await?;
                 continue;
             }
-            let looks = some.iter().map(|x| self.check_elsewhere(table, &orders[x.what], x.at, &x.values));
+            let checks = chunk
+                .iter()
+                .map(|x| self.check_absent_from_other_fragments(table, &orders[x.constraint], x.at, &x.values));
             // Run all lookups to completion even if one fails, so that none is cancelled midway.
-            join_all(looks).await.into_iter().collect::<Result<()>>()?;
+            join_all(checks).await.into_iter().collect::<Result<()>>()?;
         }
         Ok(())
     }
 
     /// Checks that values inserted into one fragment exist in no other.
-    async fn check_elsewhere(
+    async fn check_absent_from_other_fragments(
         &self,
         table: &Arc<Table>,
-        order: &Spanning<'_>,
+        order: &GlobalUniqueIndex<'_>,
         at: usize,
         values: &[Value],
     ) -> Result<()> {
@@ -178,24 +181,24 @@ struct Reference {
     key: usize,
     child_positions: Vec<usize>,
     parent: Arc<Table>,
-    order: ParentOrder,
+    order: ParentIndex,
 }
 
-fn parents(table: &Table, definitions: &Definitions) -> Result<Vec<Reference>> {
+fn foreign_key_references(table: &Table, definitions: &Definitions) -> Result<Vec<Reference>> {
     let reference = |(at, key): (usize, &atoll_model::ForeignKey)| {
         let parent = definitions
             .tables
             .get(&key.parent)
             .cloned()
             .ok_or_else(|| Error::internal(format!("the parent of foreign key \"{}\" is missing", key.name)))?;
-        let order = ParentOrder::of(&parent, &key.parent_columns)?;
+        let order = ParentIndex::of(&parent, &key.parent_columns)?;
         let child_positions = key.columns.iter().filter_map(|c| table.position(*c)).collect();
         Ok(Reference { key: at, child_positions, parent, order })
     };
     table.foreign_keys.iter().enumerate().map(reference).collect()
 }
 
-fn spanning(table: &Table) -> Vec<Spanning<'_>> {
+fn global_unique_indexes(table: &Table) -> Vec<GlobalUniqueIndex<'_>> {
     if table.fragments.len() == 1 {
         return vec![];
     }
@@ -205,7 +208,7 @@ fn spanning(table: &Table) -> Vec<Spanning<'_>> {
     key.into_iter()
         .chain(indexes)
         .filter(|(_, _, columns)| !table.confines_to_fragment(columns))
-        .map(|(index, name, columns)| Spanning {
+        .map(|(index, name, columns)| GlobalUniqueIndex {
             index,
             name,
             columns,
@@ -215,7 +218,7 @@ fn spanning(table: &Table) -> Vec<Spanning<'_>> {
 }
 
 /// Returns the new row's values at `positions`, unless one is NULL or all are unchanged.
-fn fresh_values(old: Option<&Row>, new: &Row, positions: &[usize]) -> Option<Vec<Value>> {
+fn changed_values(old: Option<&Row>, new: &Row, positions: &[usize]) -> Option<Vec<Value>> {
     if positions.iter().any(|p| new[*p].is_null()) {
         return None;
     }
@@ -226,13 +229,13 @@ fn fresh_values(old: Option<&Row>, new: &Row, positions: &[usize]) -> Option<Vec
 }
 
 /// The unique index in which the parent row of a foreign key is looked up.
-pub(super) struct ParentOrder {
+pub(super) struct ParentIndex {
     pub(super) index: Option<IndexId>,
     /// For each index column, its position among the foreign key's columns.
     pub(super) permutation: Vec<usize>,
 }
 
-impl ParentOrder {
+impl ParentIndex {
     pub(super) fn of(parent: &Table, columns: &[ColumnId]) -> Result<Self> {
         let permuted = |order: &[ColumnId]| -> Option<Vec<usize>> {
             if order.len() != columns.len() {
@@ -243,13 +246,13 @@ impl ParentOrder {
         if !parent.has_hidden_key()
             && let Some(permutation) = permuted(&parent.key)
         {
-            return Ok(ParentOrder { index: None, permutation });
+            return Ok(ParentIndex { index: None, permutation });
         }
         parent
             .indexes
             .iter()
             .filter(|i| i.unique)
-            .find_map(|i| permuted(&i.columns).map(|permutation| ParentOrder { index: Some(i.id), permutation }))
+            .find_map(|i| permuted(&i.columns).map(|permutation| ParentIndex { index: Some(i.id), permutation }))
             .ok_or_else(|| {
                 Error::internal(format!(
                     "table \"{}\" has no unique index for the referenced columns of a foreign key",
@@ -276,11 +279,11 @@ pub(super) fn missing_parent(
     .table(&child.name)
 }
 
-const BATCH: usize = 1024;
+const SCAN_BATCH_ROWS: usize = 1024;
 
 /// Returns the primary keys of a replica's rows that have the given values. Uses the primary key or an index if one
 /// starts with those columns.
-pub(super) async fn keys(
+pub(super) async fn matching_keys(
     branch: &dyn Branch,
     replica: &Replica,
     positions: &[usize],
@@ -303,11 +306,12 @@ pub(super) async fn keys(
     let key = table.key_positions();
     let wanted: Vec<usize> = key.iter().chain(positions).copied().collect();
     let types: Vec<&SqlType> = wanted.iter().map(|p| &table.columns[*p].ty).collect();
-    let request = ScanRequest { columns: wanted.clone(), index, range, reverse: false, limit: None, batch_size: BATCH };
+    let request =
+        ScanRequest { columns: wanted.clone(), index, range, reverse: false, limit: None, batch_size: SCAN_BATCH_ROWS };
     let mut batches = branch.scan(replica, request)?;
     let mut found = vec![];
     while let Some(batch) = batches.try_next().await? {
-        for mut row in rows::of_batch(&batch, &types)? {
+        for mut row in rows::from_batch(&batch, &types)? {
             let rest = row.split_off(key.len());
             if rest.iter().zip(values).all(|(a, b)| a.matches(b)) {
                 found.push(row);

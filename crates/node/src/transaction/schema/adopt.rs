@@ -5,8 +5,8 @@
 //! site does not lock them out.
 
 use super::storage::StorageChange;
-use crate::definitions::Definitions;
-use crate::misplaced::misplaced_at;
+use crate::indexed_catalog::Definitions;
+use crate::misplaced::find_misplaced;
 use crate::route;
 use crate::rows::{Describe, compare_keys};
 use crate::transaction::branches::Branches;
@@ -28,7 +28,7 @@ pub(crate) struct Adoption<'a> {
 impl Adoption<'_> {
     /// Validates the rows of the replicas that a command adopts, or deletes the rows of adopted replicas that it
     /// truncates.
-    pub(super) async fn take_adopted(
+    pub(super) async fn process_adopted_replicas(
         &self,
         before: &Definitions,
         next: &Arc<Catalog>,
@@ -51,10 +51,10 @@ impl Adoption<'_> {
                     let branch = self.branches.branch_at(*site).await?;
                     // In `ReadCommitted`, take a new snapshot to see the latest commits.
                     branch.begin_statement();
-                    if let Some(some) = misplaced_at(&replica, &*branch, None).await? {
-                        return Err(misplaced(table, at, &some));
+                    if let Some(found) = find_misplaced(&replica, &*branch, None).await? {
+                        return Err(misplaced_rows_error(table, at, &found));
                     }
-                    self.check_unique_beside_others(table, at).await?;
+                    self.check_unique_against_other_fragments(table, at).await?;
                 }
             }
         }
@@ -64,7 +64,7 @@ impl Adoption<'_> {
     async fn clear_adopted(&self, catalog: &Catalog, tables: &[String]) -> Result<()> {
         for table in tables.iter().filter_map(|name| catalog.table(name)) {
             for (at, fragment) in table.fragments.iter().enumerate() {
-                self.usage.changes(fragment);
+                self.usage.record_write(fragment);
                 for site in fragment.adopted.keys() {
                     self.branches.branch_at(*site).await?.clear(&route::replica(table, at, *site)?).await?;
                 }
@@ -74,7 +74,7 @@ impl Adoption<'_> {
     }
 
     /// Checks that none of a fragment's unique values exists in another fragment of the table.
-    async fn check_unique_beside_others(&self, table: &Arc<Table>, at: usize) -> Result<()> {
+    async fn check_unique_against_other_fragments(&self, table: &Arc<Table>, at: usize) -> Result<()> {
         let key = table.primary_key.as_deref().map(|name| (None, name, &table.key));
         let indexes = table.indexes.iter().filter(|i| i.unique).map(|i| (Some(i.id), i.name.as_str(), &i.columns));
         for (index, name, columns) in key.into_iter().chain(indexes) {
@@ -117,8 +117,8 @@ impl Adoption<'_> {
             .hint("Fragment the table by these columns."));
         }
         let [a, b] = fragments;
-        let mut a = Ordered::new(self.storage.stored_columns(table, a, index, &positions).await?);
-        let mut b = Ordered::new(self.storage.stored_columns(table, b, index, &positions).await?);
+        let mut a = SortedValues::new(self.storage.stored_columns(table, a, index, &positions).await?);
+        let mut b = SortedValues::new(self.storage.stored_columns(table, b, index, &positions).await?);
         let (mut left, mut right) = (b.next().await?, None);
         if left.is_some() {
             right = a.next().await?;
@@ -134,15 +134,15 @@ impl Adoption<'_> {
     }
 }
 
-fn misplaced(table: &Table, at: usize, some: &Misplaced) -> Error {
+fn misplaced_rows_error(table: &Table, at: usize, found: &Misplaced) -> Error {
     let fragment = &table.fragments[at];
     let columns = |positions: &[usize]| -> Vec<ColumnId> { positions.iter().map(|p| table.columns[*p].id).collect() };
-    let key = table.describe(&table.key, &some.key);
-    let place = table.describe(&columns(&table.fragmentation_positions()), &some.place);
-    let (rows, do_not, them) = if some.rows == 1 { ("row", "does not", "it") } else { ("rows", "do not", "them") };
+    let key = table.describe(&table.key, &found.key);
+    let place = table.describe(&columns(&table.fragmentation_positions()), &found.place);
+    let (rows, do_not, them) = if found.rows == 1 { ("row", "does not", "it") } else { ("rows", "do not", "them") };
     Error::new(
         ErrorKind::CheckViolation,
-        format!("{} {rows} of the adopted table {do_not} belong to fragment \"{}\"", some.rows, fragment.name),
+        format!("{} {rows} of the adopted table {do_not} belong to fragment \"{}\"", found.rows, fragment.name),
     )
     .detail(format!("One such row has key {key} and {place}."))
     .hint(format!("Move {them} in the site's database, or declare different bounds."))
@@ -150,25 +150,25 @@ fn misplaced(table: &Table, at: usize, some: &Misplaced) -> Error {
 }
 
 /// Iterates over sorted values, skipping those that contain NULL and therefore cannot conflict.
-struct Ordered<S> {
+struct SortedValues<S> {
     chunks: S,
-    waiting: VecDeque<Vec<Value>>,
+    buffer: VecDeque<Vec<Value>>,
 }
 
-impl<S: Stream<Item = Result<Vec<Vec<Value>>>> + Unpin> Ordered<S> {
+impl<S: Stream<Item = Result<Vec<Vec<Value>>>> + Unpin> SortedValues<S> {
     fn new(chunks: S) -> Self {
-        Ordered { chunks, waiting: VecDeque::new() }
+        SortedValues { chunks, buffer: VecDeque::new() }
     }
 
     async fn next(&mut self) -> Result<Option<Vec<Value>>> {
         loop {
-            while let Some(values) = self.waiting.pop_front() {
+            while let Some(values) = self.buffer.pop_front() {
                 if !values.iter().any(Value::is_null) {
                     return Ok(Some(values));
                 }
             }
             match self.chunks.try_next().await? {
-                Some(chunk) => self.waiting = chunk.into(),
+                Some(chunk) => self.buffer = chunk.into(),
                 None => return Ok(None),
             }
         }

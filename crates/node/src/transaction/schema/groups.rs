@@ -3,7 +3,7 @@
 //! Invariant: a group is committed before anything is put there, as only then it has a driver; and it is committed only if it could serve.
 
 use crate::context::NodeContext;
-use crate::groups::{Draft, Roster};
+use crate::groups::{GroupDraft, Roster};
 use crate::persist::Purge;
 use crate::transaction::catalog::CatalogView;
 use crate::transaction::{Txn, pending_catalog};
@@ -22,9 +22,9 @@ pub(crate) struct GroupChange<'a> {
 
 impl GroupChange<'_> {
     /// Creates the missing groups that a command needs, in a separate transaction.
-    pub(super) async fn make_groups(&self, command: &CatalogCommand) -> Result<()> {
+    pub(super) async fn create_missing_groups(&self, command: &CatalogCommand) -> Result<()> {
         let missing = |catalog: &Catalog| {
-            let mut command = self.node.sites.settled(command.clone(), catalog)?;
+            let mut command = self.node.sites.resolve_placement(command.clone(), catalog)?;
             let groups = catalog.allocate_to_groups(&mut command)?;
             Ok::<_, Error>((groups, command))
         };
@@ -60,20 +60,20 @@ impl GroupChange<'_> {
         let rosters =
             next.groups().map(|group| Ok((group, Roster::read(&*home, group.id)?))).collect::<Result<Vec<_>>>()?;
         home.rollback();
-        let stores = next.stored_at(site.id);
+        let stores = next.storage_sites(site.id);
         for (group, roster) in rosters.iter().filter(|(group, _)| group.id != site.id) {
-            let (Some(roster), members) = (roster, next.stored_at(group.id)) else { continue };
-            let mut unsettled = roster.leaving(&members);
+            let (Some(roster), members) = (roster, next.storage_sites(group.id)) else { continue };
+            let mut in_transition = roster.leaving(&members);
             match command {
-                CatalogCommand::DropSite { .. } => unsettled.retain(|site| roster.rule.members.contains(site)),
+                CatalogCommand::DropSite { .. } => in_transition.retain(|site| roster.rule.members.contains(site)),
                 CatalogCommand::BeginMove { .. } => {
-                    unsettled.extend(members.iter().filter(|member| !roster.rule.members.contains(member)));
+                    in_transition.extend(members.iter().filter(|member| !roster.rule.members.contains(member)));
                 }
                 _ if site.engine != SiteEngine::Quorum => continue,
                 // Sites that are already members of this group do not conflict.
-                _ => unsettled.retain(|member| !before.stored_at(site.id).contains(member)),
+                _ => in_transition.retain(|member| !before.storage_sites(site.id).contains(member)),
             }
-            if let Some(member) = stores.iter().find(|member| unsettled.contains(member)) {
+            if let Some(member) = stores.iter().find(|member| in_transition.contains(member)) {
                 let (member, group) = (before.site_name(*member), &group.name);
                 let message = format!("site \"{member}\" is still joining or leaving replica group \"{group}\"");
                 return Err(Error::new(ErrorKind::ObjectInUse, message)
@@ -85,26 +85,30 @@ impl GroupChange<'_> {
             return Ok(());
         };
         let (sites, cluster) = (&*self.node.sites, self.node.coordinator.cluster());
-        let draft = Draft { sites, cluster, catalog: next, group, kept: self.kept(next) };
-        let mut used = self.node.catalog.current.load().stored_at(group.id);
+        let draft = GroupDraft { sites, cluster, catalog: next, group, stored_replicas: self.stored_replicas(next) };
+        let mut used = self.node.catalog.current.load().storage_sites(group.id);
         if let Some(roster) = roster {
             draft.check_quorum(&roster.rule).await?;
             used.extend(roster.rule.members.union(&roster.left));
         }
-        draft.check_new(&stores.into_iter().filter(|member| !used.contains(member)).collect()).await
+        draft.check_new_members(&stores.into_iter().filter(|member| !used.contains(member)).collect()).await
     }
 
     /// Returns all replicas that exist on sites: those in the catalog, those that this transaction drops, and those
     /// waiting to be purged.
-    fn kept(&self, next: &Catalog) -> BTreeSet<Purge> {
-        let mut kept: BTreeSet<Purge> = self.node.catalog.purges.lock().iter().map(|pending| pending.purge).collect();
-        kept.extend(pending_catalog::copies(next).chain(pending_catalog::copies(&self.node.catalog.current.load())));
-        kept
+    fn stored_replicas(&self, next: &Catalog) -> BTreeSet<Purge> {
+        let mut replicas: BTreeSet<Purge> =
+            self.node.catalog.purges.lock().iter().map(|pending| pending.purge).collect();
+        replicas.extend(
+            pending_catalog::purgeable_replicas(next)
+                .chain(pending_catalog::purgeable_replicas(&self.node.catalog.current.load())),
+        );
+        replicas
     }
 }
 
 /// Returns the error for a table that is placed in an uncommitted group.
-pub(super) fn uncommitted() -> Error {
+pub(super) fn uncommitted_group_error() -> Error {
     Error::unsupported(
         "creating and using a replica group in a transaction that has changed the catalog is not supported",
     )

@@ -11,14 +11,14 @@ mod trial;
 
 use super::catalog::CatalogState;
 use super::locks::Locker;
-use super::placement::Known;
+use super::placement::LockedParents;
 use crate::context::NodeContext;
-use crate::definitions::Definitions;
+use crate::indexed_catalog::Definitions;
 use crate::meter;
-use crate::term::{Question, Resource};
+use crate::term::{NodeRequest, Resource};
 use adopt::Adoption;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, NewForeignKey, RelationId, Result, SuccessionStep, Table, TableChange,
+    Catalog, CatalogCommand, Error, ErrorKind, NewForeignKey, RelationId, RepartitionStep, Result, Table, TableChange,
 };
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::BranchOptions;
@@ -36,7 +36,7 @@ pub(super) struct SchemaChange<'a> {
     pub(super) node: &'a NodeContext,
     pub(super) options: &'a BranchOptions,
     pub(super) catalog_state: &'a Mutex<CatalogState>,
-    pub(super) parent_cache: &'a Mutex<Known>,
+    pub(super) parent_cache: &'a Mutex<LockedParents>,
     pub(super) locks: Locker<'a>,
     pub(super) storage: StorageChange<'a>,
     pub(super) adoption: Adoption<'a>,
@@ -52,26 +52,26 @@ impl SchemaChange<'_> {
                 "cannot change the catalog in a read-only transaction",
             ));
         }
-        self.groups.make_groups(&command).await?;
+        self.groups.create_missing_groups(&command).await?;
         let mut ddl = self.locks.ddl().await?;
         let mut base = (*ddl.current.catalog).clone();
         base.next_id = base.next_id.max(self.node.catalog.next_object.load(Ordering::Relaxed));
-        let mut command = self.node.sites.settled(command, &base)?;
+        let mut command = self.node.sites.resolve_placement(command, &base)?;
         if !base.allocate_to_groups(&mut command)?.is_empty() {
-            return Err(groups::uncommitted());
+            return Err(groups::uncommitted_group_error());
         }
         let next = base.apply(&command)?;
-        if next.has_successions() && !base.has_successions() {
-            check_all_know_heirs(self.node).await?;
+        if next.uses_repartitioning() && !base.uses_repartitioning() {
+            check_repartition_support(self.node).await?;
         }
         self.node.catalog.next_object.fetch_max(next.next_id, Ordering::Relaxed);
         if let Some(term) = &self.node.role.term {
-            term.note(Resource::Catalog, u64::from(next.next_id));
+            term.set_lock_value(Resource::Catalog, u64::from(next.next_id));
         }
         for id in changed_tables(&ddl.current, &next, &command) {
-            self.locks.hold(id, TableLock::Exclusive).await?;
+            self.locks.acquire_table_lock(id, TableLock::Exclusive).await?;
         }
-        self.replica_sync.settle_for(&ddl.current, &next, &command).await?;
+        self.replica_sync.converge_for_command(&ddl.current, &next, &command).await?;
         for site in next.sites.values() {
             self.node.sites.create(site)?;
         }
@@ -80,16 +80,16 @@ impl SchemaChange<'_> {
         let next = Arc::new(next);
         match command {
             // Target fragments get their storage when the repartition starts, and nothing else changes.
-            CatalogCommand::Succession { .. } => self.storage.define_heirs(&ddl.current, &next).await?,
-            _ => self.storage.define_copies(&ddl.current, &next).await?,
+            CatalogCommand::Succession { .. } => self.storage.define_targets(&ddl.current, &next).await?,
+            _ => self.storage.define_replicas(&ddl.current, &next).await?,
         }
-        self.adoption.take_adopted(&ddl.current, &next, &command).await?;
-        self.reach_emptied(&ddl.current, &command).await?;
-        self.storage.fill_indexes(&ddl.current, &next).await?;
+        self.adoption.process_adopted_replicas(&ddl.current, &next, &command).await?;
+        self.check_truncated_sites_reachable(&ddl.current, &command).await?;
+        self.storage.build_new_indexes(&ddl.current, &next).await?;
         self.storage.check_default_fragment(&ddl.current, &next, &command).await?;
         for (id, sequence) in &next.sequences {
             if !ddl.current.sequences.contains_key(id) {
-                self.node.sequences.created(sequence);
+                self.node.sequences.register_created(sequence);
             }
         }
         let definitions = Definitions::new(next);
@@ -101,7 +101,7 @@ impl SchemaChange<'_> {
 
     /// Checks that the sole holder of each truncated fragment is reachable. Otherwise it could keep serving the old
     /// rows in minority mode ([`crate::island`]).
-    async fn reach_emptied(&self, catalog: &Catalog, command: &CatalogCommand) -> Result<()> {
+    async fn check_truncated_sites_reachable(&self, catalog: &Catalog, command: &CatalogCommand) -> Result<()> {
         let tables = match command {
             CatalogCommand::Truncate { tables, .. } => tables.as_slice(),
             CatalogCommand::Refresh { name, .. } => std::slice::from_ref(name),
@@ -110,13 +110,13 @@ impl SchemaChange<'_> {
         if self.node.role.term.is_none() {
             return Ok(());
         }
-        let mut by_themselves = BTreeSet::new();
+        let mut sole_holders = BTreeSet::new();
         for fragment in tables.iter().filter_map(|name| catalog.table(name)).flat_map(|table| &table.fragments) {
-            let places = fragment.replicas.iter().map(|site| self.node.sites.participant(*site));
-            let places = places.collect::<Result<BTreeSet<_>>>()?;
-            by_themselves.extend(places.first().copied().filter(|_| places.len() == 1));
+            let participants = fragment.replicas.iter().map(|site| self.node.sites.participant(*site));
+            let participants = participants.collect::<Result<BTreeSet<_>>>()?;
+            sole_holders.extend(participants.first().copied().filter(|_| participants.len() == 1));
         }
-        for site in by_themselves.into_iter().filter_map(|place| self.node.coordinator.site(place)) {
+        for site in sole_holders.into_iter().filter_map(|participant| self.node.coordinator.site(participant)) {
             site.in_doubt().await?;
         }
         Ok(())
@@ -139,7 +139,7 @@ fn changed_tables(before: &Definitions, next: &Catalog, command: &CatalogCommand
             | CatalogCommand::LoseSite { .. }
             | CatalogCommand::RebuildCopy { .. }
             | CatalogCommand::AcceptLoss { .. }
-            | CatalogCommand::Succession { step: SuccessionStep::Switch, .. }
+            | CatalogCommand::Succession { step: RepartitionStep::Switch, .. }
     ) {
         let refers = |t: &&Arc<Table>| t.foreign_keys.iter().any(|key| changed.contains(&key.parent));
         let children: Vec<RelationId> = next.tables.values().filter(refers).map(|t| t.id).collect();
@@ -160,14 +160,14 @@ fn changed_tables(before: &Definitions, next: &Catalog, command: &CatalogCommand
 }
 
 /// Checks that all nodes support repartitioning. An older node would not write to the target fragments.
-async fn check_all_know_heirs(node: &NodeContext) -> Result<()> {
+async fn check_repartition_support(node: &NodeContext) -> Result<()> {
     let Some(term) = &node.role.term else { return Ok(()) };
-    let (others, question) = (term.others(), Question::Loads(Some(vec![])));
-    let answers = join_all(others.iter().map(|who| term.ask::<Vec<meter::Reading>>(who.node, &question))).await;
-    let is_old = |answer: &Result<_>| answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotSupported);
-    match others.iter().zip(&answers).find(|(_, answer)| is_old(answer)) {
-        Some((who, _)) => {
-            Err(Error::unsupported(format!("node {} does not support splitting and merging fragments", who.node))
+    let (others, request) = (term.other_members(), NodeRequest::Loads(Some(vec![])));
+    let responses = join_all(others.iter().map(|peer| term.call::<Vec<meter::LoadReading>>(peer.node, &request))).await;
+    let is_old = |response: &Result<_>| response.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotSupported);
+    match others.iter().zip(&responses).find(|(_, response)| is_old(response)) {
+        Some((peer, _)) => {
+            Err(Error::unsupported(format!("node {} does not support splitting and merging fragments", peer.node))
                 .hint("Upgrade all nodes first."))
         }
         None => Ok(()),

@@ -12,7 +12,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::sync::Arc;
 
 /// Number of fragments whose replicas are synchronized concurrently.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_SYNCS: usize = 16;
 
 /// Makes the replicas of a leaderless table identical.
 pub(crate) struct ReplicaSync<'a> {
@@ -22,13 +22,18 @@ pub(crate) struct ReplicaSync<'a> {
 
 impl ReplicaSync<'_> {
     /// Synchronizes the replicas of the leaderless tables that a command changes. The tables must be locked.
-    pub(super) async fn settle_for(&self, before: &Catalog, next: &Catalog, command: &CatalogCommand) -> Result<()> {
+    pub(super) async fn converge_for_command(
+        &self,
+        before: &Catalog,
+        next: &Catalog,
+        command: &CatalogCommand,
+    ) -> Result<()> {
         let has_leaderless = |catalog: &Catalog| catalog.tables.values().any(|table| table.leaderless().is_some());
         if let Some(term) = self.node.role.term.as_ref().filter(|_| has_leaderless(next) && !has_leaderless(before)) {
-            self.node.replicator()?.check_versions(term.others().into_iter().map(|who| who.node)).await?;
+            self.node.replicator()?.check_versions(term.other_members().into_iter().map(|member| member.node)).await?;
         }
         let is_away =
-            |fragment: &Fragment| fragment.replicas.iter().all(|site| self.check_takes_part(before, *site).is_err());
+            |fragment: &Fragment| fragment.replicas.iter().all(|site| self.check_site_in_term(before, *site).is_err());
         let changed =
             before.tables.iter().filter(|(id, table)| !next.tables.get(id).is_some_and(|t| Arc::ptr_eq(t, table)));
         for table in changed.map(|(_, table)| table).filter(|table| table.leaderless().is_some()) {
@@ -42,8 +47,8 @@ impl ReplicaSync<'_> {
                 | CatalogCommand::AlterTable { change: TableChange::SetLeaderless(_), .. } => {}
                 // Some rows are effectively lost already. Without this exception, their node could never be removed.
                 CatalogCommand::DropTable { .. } if table.fragments.iter().any(is_away) => {}
-                CatalogCommand::PromoteCopy { fragment, .. } => self.settle(table, Some(fragment)).await?,
-                _ => self.settle(table, None).await?,
+                CatalogCommand::PromoteCopy { fragment, .. } => self.converge_replicas(table, Some(fragment)).await?,
+                _ => self.converge_replicas(table, None).await?,
             }
         }
         Ok(())
@@ -55,15 +60,16 @@ impl ReplicaSync<'_> {
     /// # Errors
     /// `SiteUnavailable` if a replica is unreachable, or its node is not a member of the term and may therefore be
     /// accepting writes.
-    pub(crate) async fn settle(&self, table: &Table, only: Option<&str>) -> Result<()> {
+    pub(crate) async fn converge_replicas(&self, table: &Table, only: Option<&str>) -> Result<()> {
         if table.leaderless().is_none() {
             return Ok(());
         }
-        self.locks.hold(table.id, TableLock::Exclusive).await?;
+        self.locks.acquire_table_lock(table.id, TableLock::Exclusive).await?;
         let (replicator, committed) = (self.node.replicator()?, self.node.catalog.current.load_full());
         let Some(table) = committed.tables.get(&table.id) else { return Ok(()) };
         let fragments = table.fragments.iter().filter(|fragment| only.is_none_or(|name| fragment.name == name));
-        let copies: Vec<(FragmentId, Vec<SiteId>)> = fragments.map(|f| (f.id, f.written().collect())).collect();
+        let copies: Vec<(FragmentId, Vec<SiteId>)> =
+            fragments.map(|f| (f.id, f.written_replicas().collect())).collect();
         let needs_all = |error: Error| {
             let message = format!("this operation requires all replicas of leaderless table \"{}\"", table.name);
             Error::new(error.kind(), format!("{message}: {}", error.message()))
@@ -74,19 +80,23 @@ impl ReplicaSync<'_> {
         sites.sort_unstable();
         sites.dedup();
         for site in sites {
-            self.check_takes_part(&committed, site).map_err(needs_all)?;
-            self.node.coordinator.clear(self.node.sites.participant(site)?).await.map_err(needs_all)?;
+            self.check_site_in_term(&committed, site).map_err(needs_all)?;
+            self.node
+                .coordinator
+                .wait_for_acknowledged_commits(self.node.sites.participant(site)?)
+                .await
+                .map_err(needs_all)?;
         }
-        let each: Vec<_> = copies.iter().map(|(fragment, sites)| replicator.settle(*fragment, sites)).collect();
-        stream::iter(each).buffer_unordered(AT_ONCE).try_collect::<()>().await.map_err(needs_all)
+        let each: Vec<_> = copies.iter().map(|(fragment, sites)| replicator.converge(*fragment, sites)).collect();
+        stream::iter(each).buffer_unordered(MAX_CONCURRENT_SYNCS).try_collect::<()>().await.map_err(needs_all)
     }
 
-    fn check_takes_part(&self, catalog: &Catalog, site: SiteId) -> Result<()> {
+    fn check_site_in_term(&self, catalog: &Catalog, site: SiteId) -> Result<()> {
         let (Some(term), Some(node)) = (&self.node.role.term, catalog.sites.get(&site).and_then(|site| site.node()))
         else {
             return Ok(());
         };
-        if node == term.links().me() || term.others().iter().any(|who| who.node == node) {
+        if node == term.links().me() || term.other_members().iter().any(|member| member.node == node) {
             return Ok(());
         }
         Err(Error::new(ErrorKind::SiteUnavailable, format!("site \"{}\" is unavailable", catalog.site_name(site))))

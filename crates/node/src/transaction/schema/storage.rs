@@ -2,13 +2,13 @@
 //!
 //! Invariant: the caller holds exclusive locks on the tables, so their rows do not change meanwhile.
 
-use super::groups::uncommitted;
+use super::groups::uncommitted_group_error;
 use crate::context::NodeContext;
-use crate::definitions::Definitions;
+use crate::indexed_catalog::Definitions;
 use crate::route;
-use crate::rows::{Chunks, Describe, columns_of};
+use crate::rows::{Chunks, Describe, scan_columns};
 use crate::transaction::branches::Branches;
-use crate::transaction::write::repartition::copies_of;
+use crate::transaction::write::repartition::replicas_of;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentBounds, IndexId, Result, SiteId, Table, Value,
 };
@@ -24,23 +24,23 @@ pub(crate) struct StorageChange<'a> {
 
 impl StorageChange<'_> {
     /// Creates the storage of new replicas, and applies definition changes to existing ones.
-    pub(super) async fn define_copies(&self, before: &Definitions, next: &Arc<Catalog>) -> Result<()> {
+    pub(super) async fn define_replicas(&self, before: &Definitions, next: &Arc<Catalog>) -> Result<()> {
         for (id, table) in &next.tables {
             let old = before.tables.get(id);
             if old.is_some_and(|old| Arc::ptr_eq(old, table)) {
                 continue;
             }
             for (at, fragment) in table.fragments.iter().enumerate() {
-                for site in fragment.written() {
-                    let holds = |f: &Fragment| f.id == fragment.id && f.copies().any(|copy| copy == site);
-                    let known = old.filter(|old| old.fragments.iter().any(holds));
-                    if known.is_some_and(|old| old.same_but_for_copies(table)) {
+                for site in fragment.written_replicas() {
+                    let holds = |f: &Fragment| f.id == fragment.id && f.all_replicas().any(|replica| replica == site);
+                    let existing = old.filter(|old| old.fragments.iter().any(holds));
+                    if existing.is_some_and(|old| old.eq_ignoring_replicas(table)) {
                         continue;
                     }
                     if next.is_group(site) && !self.node.catalog.current.load().is_group(site) {
-                        return Err(uncommitted());
+                        return Err(uncommitted_group_error());
                     }
-                    if known.is_none() && self.node.catalog.is_being_purged(site, fragment.id) {
+                    if existing.is_none() && self.node.catalog.is_being_purged(site, fragment.id) {
                         return Err(Error::new(
                             ErrorKind::NotInPrerequisiteState,
                             format!(
@@ -51,9 +51,10 @@ impl StorageChange<'_> {
                         .hint("Retry after older transactions have ended."));
                     }
                     let replica = route::replica(table, at, site)?;
-                    let defining =
-                        async { self.branches.branch_at(site).await?.define(&replica, known.map(|old| &**old)).await };
-                    defining.await.map_err(|error| missing(next, site, error))?;
+                    let defining = async {
+                        self.branches.branch_at(site).await?.define(&replica, existing.map(|old| &**old)).await
+                    };
+                    defining.await.map_err(|error| name_unavailable_site(next, site, error))?;
                 }
             }
         }
@@ -61,25 +62,26 @@ impl StorageChange<'_> {
     }
 
     /// Creates the storage for target fragments that are new in `next`.
-    pub(super) async fn define_heirs(&self, before: &Catalog, next: &Catalog) -> Result<()> {
-        let is_new = |table: &&Arc<Table>| before.tables.get(&table.id).is_some_and(|old| old.heirs().is_empty());
-        let mut copies = vec![];
+    pub(super) async fn define_targets(&self, before: &Catalog, next: &Catalog) -> Result<()> {
+        let is_new =
+            |table: &&Arc<Table>| before.tables.get(&table.id).is_some_and(|old| old.target_fragments().is_empty());
+        let mut replicas = vec![];
         for table in next.tables.values().filter(is_new) {
-            table.heirs().iter().for_each(|heir| copies.extend(copies_of(table, heir)));
+            table.target_fragments().iter().for_each(|target| replicas.extend(replicas_of(table, target)));
         }
-        for copy in copies {
-            self.branches.branch_at(copy.site).await?.define(&copy, None).await?;
+        for replica in replicas {
+            self.branches.branch_at(replica.site).await?.define(&replica, None).await?;
         }
         Ok(())
     }
 
     /// Builds the new indexes of existing tables.
-    pub(super) async fn fill_indexes(&self, before: &Definitions, next: &Arc<Catalog>) -> Result<()> {
+    pub(super) async fn build_new_indexes(&self, before: &Definitions, next: &Arc<Catalog>) -> Result<()> {
         for (id, table) in &next.tables {
             let Some(old) = before.tables.get(id).filter(|old| !Arc::ptr_eq(old, table)) else { continue };
             for index in table.indexes.iter().filter(|i| old.index(i.id).is_none()) {
                 for at in 0..table.fragments.len() {
-                    for site in table.fragments[at].written() {
+                    for site in table.fragments[at].written_replicas() {
                         let replica = route::replica(table, at, site)?;
                         self.branches.branch_at(site).await?.build_index(&replica, index.id).await?;
                     }
@@ -136,7 +138,7 @@ impl StorageChange<'_> {
         let branch = self.branches.branch_at(replica.site).await?;
         // In `ReadCommitted`, take a new snapshot. The stricter levels reject DDL on a newer catalog anyway.
         branch.begin_statement();
-        columns_of(&*branch, &replica, index, positions)
+        scan_columns(&*branch, &replica, index, positions)
     }
 
     /// Checks that a new fragment does not cover rows that are stored in the default fragment.
@@ -173,7 +175,7 @@ impl StorageChange<'_> {
 
 /// Adds the site's name to an error from an unavailable remote site. The original error has only the node's address,
 /// whereas the user refers to sites.
-fn missing(catalog: &Catalog, site: SiteId, error: Error) -> Error {
+fn name_unavailable_site(catalog: &Catalog, site: SiteId, error: Error) -> Error {
     match catalog.sites.get(&site) {
         Some(site) if error.kind() == ErrorKind::SiteUnavailable && site.node().is_some() => {
             Error::new(error.kind(), format!("site \"{}\" is unavailable: {}", site.name, error.message()))

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a site's new options lead to a reachable server that has the replicas which the catalog places there.
 
-use crate::definitions::Definitions;
+use crate::indexed_catalog::Definitions;
 use crate::route;
 use crate::sites::Sites;
 use atoll_model::{Catalog, Error, Result, Site as Definition};
@@ -25,7 +25,7 @@ pub(super) async fn try_altered_sites(
 }
 
 async fn try_site(sites: &Sites, options: BranchOptions, definition: &Definition, catalog: &Catalog) -> Result<()> {
-    let site = sites.trial(definition)?;
+    let site = sites.open_uncommitted(definition)?;
     // This tests the connection even if the site has no replicas yet.
     site.in_doubt().await?;
     let branch = site.begin(BranchOptions { read_only: true, ..options }).await?;
@@ -40,13 +40,13 @@ async fn try_site(sites: &Sites, options: BranchOptions, definition: &Definition
     for table in catalog.tables.values() {
         for (at, fragment) in table.fragments.iter().enumerate().filter(|(_, f)| f.replicas.contains(&definition.id)) {
             let replica = route::replica(table, at, definition.id)?;
-            let looked: Result<Vec<_>> = async { branch.scan(&replica, any.clone())?.try_collect().await }.await;
-            looked.map_err(|error| {
-                let what = format!(
+            let scanned: Result<Vec<_>> = async { branch.scan(&replica, any.clone())?.try_collect().await }.await;
+            scanned.map_err(|error| {
+                let message = format!(
                     "with these options, site \"{}\" does not have fragment \"{}\"",
                     definition.name, fragment.name
                 );
-                Error::new(error.kind(), what).detail(error.message())
+                Error::new(error.kind(), message).detail(error.message())
             })?;
         }
     }

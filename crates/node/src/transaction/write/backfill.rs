@@ -5,7 +5,7 @@
 
 use crate::context::NodeContext;
 use crate::route;
-use crate::rows::{self, Image};
+use crate::rows::{self, AfterImage};
 use crate::transaction::branches::Branches;
 use atoll_model::{Error, ErrorKind, Result, Row, SiteId, Table, Value};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, LockMode, LockWait, Replica, RowChange};
@@ -25,19 +25,19 @@ impl BackfillWriter<'_> {
         table: &Arc<Table>,
         at: usize,
         (site, stale): (SiteId, bool),
-        images: &[Image],
+        images: &[AfterImage],
     ) -> Result<()> {
         let replica = route::replica(table, at, site)?;
-        self.close_commits(&replica).await?;
+        self.wait_for_partial_commits(&replica).await?;
         self.write_images(&replica, stale, images).await
     }
 
     /// Writes row images to a replica that has no partially applied commit affecting these rows.
-    pub(super) async fn write_images(&self, replica: &Replica, stale: bool, images: &[Image]) -> Result<()> {
+    pub(super) async fn write_images(&self, replica: &Replica, stale: bool, images: &[AfterImage]) -> Result<()> {
         let (table, branch) = (&replica.table, self.branches.branch_at(replica.site).await?);
         let keys: Vec<Vec<Value>> = images.iter().map(|image| image.key.clone()).collect();
-        let there = self.lock_newest(replica, &*branch, &keys).await?;
-        let changes = images.iter().zip(there).filter_map(|(image, row)| rows::change(row, image.row.clone()));
+        let current = self.lock_newest(replica, &*branch, &keys).await?;
+        let changes = images.iter().zip(current).filter_map(|(image, row)| rows::row_change(row, image.row.clone()));
         self.apply_image(replica, &*branch, stale, changes.collect()).await.map_err(|error| match error.kind() {
             // The serving replicas accepted the row, so the conflict is with a row that this transaction's snapshot
             // does not show.
@@ -52,13 +52,13 @@ impl BackfillWriter<'_> {
 
     /// Locks and returns the latest rows of a replica under backfill. The caller must hold their locks on the first
     /// serving replica.
-    pub(crate) async fn newest_there(
+    pub(crate) async fn lock_backfill_rows(
         &self,
         replica: &Replica,
         branch: &dyn Branch,
         keys: &[Vec<Value>],
     ) -> Result<Vec<Option<Row>>> {
-        self.close_commits(replica).await?;
+        self.wait_for_partial_commits(replica).await?;
         self.lock_newest(replica, branch, keys).await
     }
 
@@ -86,7 +86,7 @@ impl BackfillWriter<'_> {
     ///
     /// The previous holder of a row lock on one of them may not have committed on the other yet, where its new rows are
     /// invisible and cannot be waited for.
-    pub(crate) async fn close_commits(&self, replica: &Replica) -> Result<()> {
+    pub(crate) async fn wait_for_partial_commits(&self, replica: &Replica) -> Result<()> {
         let at = replica.table.fragment_position(replica.fragment);
         let first = route::first_replica(&replica.table, at.unwrap_or_default())?;
         let (serving, building) =
@@ -94,7 +94,7 @@ impl BackfillWriter<'_> {
         if serving == building {
             return Ok(());
         }
-        self.node.coordinator.open(vec![serving, building], |_| async { Ok(()) }).await
+        self.node.coordinator.open_snapshots(vec![serving, building], |_| async { Ok(()) }).await
     }
 
     /// Applies changes to a replica under backfill.
@@ -109,7 +109,7 @@ impl BackfillWriter<'_> {
             return Ok(());
         }
         if stale {
-            let outdated = self.outdated(replica, branch, &changes).await?;
+            let outdated = self.conflicting_stale_rows(replica, branch, &changes).await?;
             changes.splice(0..0, outdated.into_iter().map(RowChange::Delete));
         }
         branch.apply(replica, changes).await
@@ -119,7 +119,12 @@ impl BackfillWriter<'_> {
     ///
     /// The serving replicas accepted the changes, so these rows were updated or deleted there. If they still exist, the
     /// backfill restores their current version.
-    async fn outdated(&self, replica: &Replica, branch: &dyn Branch, changes: &[RowChange]) -> Result<Vec<Row>> {
+    async fn conflicting_stale_rows(
+        &self,
+        replica: &Replica,
+        branch: &dyn Branch,
+        changes: &[RowChange],
+    ) -> Result<Vec<Row>> {
         let table = &replica.table;
         let mut touched: Vec<Vec<Value>> = changes
             .iter()
@@ -140,7 +145,7 @@ impl BackfillWriter<'_> {
                 }
                 let found = branch.find_unique(replica, Some(index.id), &values, LockMode::Exclusive).await?;
                 let Some(key) = found.map(|row| table.key_of(&row)) else { continue };
-                if touched.iter().any(|known| rows::same(known, &key)) {
+                if touched.iter().any(|known| rows::same_values(known, &key)) {
                     continue;
                 }
                 let keys = std::slice::from_ref(&key);

@@ -8,11 +8,11 @@
 //! older than the newest child. They are then locked. The lock returns each row's current version, and fails with 40001
 //! if the isolation level requires it.
 
-use super::{Effect, Placed, Writer};
-use crate::definitions::{Children, Definitions};
+use super::{ParentChange, PlacedChange, Writer};
+use crate::indexed_catalog::{Definitions, Dependents};
 use crate::route::{self, Route};
 use crate::rows::Describe;
-use crate::transaction::constraints::{self, ParentOrder};
+use crate::transaction::constraints::{self, ParentIndex};
 use atoll_model::{
     ColumnId, Error, ErrorKind, ForeignKey, Fragmentation, ReferentialAction, Result, Row, Table, Value,
 };
@@ -28,42 +28,43 @@ pub(super) struct Cascades<'a> {
 
 impl Cascades<'_> {
     /// Applies the referential actions for changes to parent rows, or fails if a changed row is still referenced.
-    pub(super) async fn follow(
+    pub(super) async fn apply_to_children(
         &self,
         table: &Arc<Table>,
-        children: &Children,
-        effects: Vec<Effect>,
+        children: &Dependents,
+        effects: Vec<ParentChange>,
         definitions: &Definitions,
         depth: usize,
     ) -> Result<()> {
-        let mut search = Search::for_children(self.writer, table)?;
-        for child in &children.followers {
+        let mut search = ChildSearch::for_children(self.writer, table)?;
+        for child in &children.derived {
             let Some(child) = definitions.tables.get(child) else { continue };
-            self.move_along(&mut search, table, child, &effects, depth).await?;
+            self.move_derived_rows(&mut search, table, child, &effects, depth).await?;
         }
         // Run cascades before NO ACTION checks, because a cascade may remove the referencing rows.
-        let mut refusals = vec![];
+        let mut no_action_checks = vec![];
         for (child, at) in &children.references {
             let Some(child) = definitions.tables.get(child) else { continue };
             let Some(key) = child.foreign_keys.get(*at) else { continue };
-            let together = definitions.lie_together(child, *at);
+            let is_co_located = definitions.is_co_located_key(child, *at);
             for effect in &effects {
-                let Some(values) = lost_values(table, key, effect) else { continue };
-                let beside = moved_to(table, child, effect).unwrap_or(effect.from);
-                let fragments = if together { beside..beside + 1 } else { 0..child.fragments.len() };
-                let children = Sought { child, columns: &key.columns, fragments, together };
+                let Some(values) = removed_values(table, key, effect) else { continue };
+                let parent_fragment = moved_to(table, child, effect).unwrap_or(effect.from);
+                let fragments =
+                    if is_co_located { parent_fragment..parent_fragment + 1 } else { 0..child.fragments.len() };
+                let children = ChildQuery { child, columns: &key.columns, fragments, is_co_located };
                 let action = if effect.new.is_some() { key.on_update } else { key.on_delete };
                 if action == ReferentialAction::NoAction {
-                    refusals.push((children, key, effect, values, together));
+                    no_action_checks.push((children, key, effect, values, is_co_located));
                 } else {
                     self.cascade(&mut search, table, children, key, effect, &values, action, depth).await?;
                 }
             }
         }
-        for (children, key, effect, values, together) in refusals {
+        for (children, key, effect, values, is_co_located) in no_action_checks {
             let child = children.child;
             let found = search.rows(table, children, &values, effect.from, LockMode::Shared).await?;
-            if !found.is_empty() && !self.has_again(table, key, effect, &values, together).await? {
+            if !found.is_empty() && !self.has_replacement_parent(table, key, effect, &values, is_co_located).await? {
                 let error = Error::new(
                     ErrorKind::ForeignKeyViolation,
                     format!(
@@ -78,19 +79,19 @@ impl Cascades<'_> {
                 ))
                 .constraint(&key.name)
                 .table(&child.name);
-                self.writer.deferred.violated(child, key, &values, error)?;
+                self.writer.deferred.report_violation(child, key, &values, error)?;
             }
         }
         Ok(())
     }
 
     /// Moves derived rows together with their parent rows.
-    async fn move_along(
+    async fn move_derived_rows(
         &self,
-        search: &mut Search<'_>,
+        search: &mut ChildSearch<'_>,
         table: &Arc<Table>,
         child: &Arc<Table>,
-        effects: &[Effect],
+        effects: &[ParentChange],
         depth: usize,
     ) -> Result<()> {
         let Fragmentation::Derived { column, parent_column, .. } = child.fragmentation else { return Ok(()) };
@@ -99,11 +100,11 @@ impl Cascades<'_> {
         for effect in effects {
             let Some(to) = moved_to(table, child, effect) else { continue };
             let fragments = effect.from..effect.from + 1;
-            let children = Sought { child, columns: &[column], fragments, together: true };
+            let children = ChildQuery { child, columns: &[column], fragments, is_co_located: true };
             let value = std::slice::from_ref(&effect.old[at]);
             for (from, row) in search.rows(table, children, value, effect.from, LockMode::Exclusive).await? {
                 let change = RowChange::Update { old: row.clone(), new: row };
-                moved.push(Placed { change, from: Some(from), to: Some(to) });
+                moved.push(PlacedChange { change, from: Some(from), to: Some(to) });
             }
         }
         if moved.is_empty() { Ok(()) } else { self.writer.write_cascaded(child, moved, depth + 1).await }
@@ -112,11 +113,11 @@ impl Cascades<'_> {
     #[allow(clippy::too_many_arguments, reason = "one step of `apply_to_children`, extracted for length")]
     async fn cascade(
         &self,
-        search: &mut Search<'_>,
+        search: &mut ChildSearch<'_>,
         table: &Arc<Table>,
-        children: Sought<'_>,
+        children: ChildQuery<'_>,
         key: &ForeignKey,
-        effect: &Effect,
+        effect: &ParentChange,
         values: &[Value],
         action: ReferentialAction,
         depth: usize,
@@ -127,7 +128,7 @@ impl Cascades<'_> {
         for (from, old) in found {
             let replacement = match (action, &effect.new) {
                 (ReferentialAction::Cascade, None) => {
-                    changes.push(Placed { change: RowChange::Delete(old), from: Some(from), to: None });
+                    changes.push(PlacedChange { change: RowChange::Delete(old), from: Some(from), to: None });
                     continue;
                 }
                 (ReferentialAction::Cascade, Some(parent)) => Some(parent),
@@ -149,25 +150,25 @@ impl Cascades<'_> {
                 }
             }
             let to = self.writer.placement.place_for_write(child, &new).await?;
-            changes.push(Placed { change: RowChange::Update { old, new }, from: Some(from), to: Some(to) });
+            changes.push(PlacedChange { change: RowChange::Update { old, new }, from: Some(from), to: Some(to) });
         }
         if changes.is_empty() { Ok(()) } else { self.writer.write_cascaded(child, changes, depth + 1).await }
     }
 
     /// Returns true if another parent row now has the removed values, for example because two rows swapped their keys.
-    async fn has_again(
+    async fn has_replacement_parent(
         &self,
         table: &Arc<Table>,
         key: &ForeignKey,
-        effect: &Effect,
+        effect: &ParentChange,
         values: &[Value],
-        together: bool,
+        is_co_located: bool,
     ) -> Result<bool> {
-        let order = ParentOrder::of(table, &key.parent_columns)?;
+        let order = ParentIndex::of(table, &key.parent_columns)?;
         let values: Vec<Value> = order.permutation.iter().map(|i| values[*i].clone()).collect();
         // Co-located children can only be satisfied by a parent in the same fragment. Other children accept any
         // fragment.
-        let fragments = if together {
+        let fragments = if is_co_located {
             vec![effect.from]
         } else {
             self.writer.placement.fragments_of_unique(table, order.index, &values).await?
@@ -178,7 +179,7 @@ impl Cascades<'_> {
 }
 
 /// Returns the fragment to which a child's rows must move with their parent row, if any.
-fn moved_to(table: &Table, child: &Table, effect: &Effect) -> Option<usize> {
+fn moved_to(table: &Table, child: &Table, effect: &ParentChange) -> Option<usize> {
     let Fragmentation::Derived { parent, parent_column, direct: false, .. } = child.fragmentation else { return None };
     let at = table.position(parent_column).filter(|_| parent == table.id)?;
     // If the value changes, the foreign key implied by the derivation determines the action.
@@ -187,7 +188,7 @@ fn moved_to(table: &Table, child: &Table, effect: &Effect) -> Option<usize> {
 }
 
 /// Returns the referenced values that a change removes from a parent row.
-fn lost_values(table: &Table, key: &ForeignKey, effect: &Effect) -> Option<Vec<Value>> {
+fn removed_values(table: &Table, key: &ForeignKey, effect: &ParentChange) -> Option<Vec<Value>> {
     let positions: Vec<usize> = key.parent_columns.iter().filter_map(|c| table.position(*c)).collect();
     let kept = |new: &Row| positions.iter().all(|p| effect.old[*p].matches(&new[*p]));
     if effect.new.as_ref().is_some_and(kept) || positions.iter().any(|p| effect.old[*p].is_null()) {
@@ -197,26 +198,26 @@ fn lost_values(table: &Table, key: &ForeignKey, effect: &Effect) -> Option<Vec<V
 }
 
 /// The columns and fragments in which to search for child rows.
-struct Sought<'a> {
+struct ChildQuery<'a> {
     child: &'a Arc<Table>,
     columns: &'a [ColumnId],
     fragments: Range<usize>,
     /// True if the children are co-located with the parent row.
-    together: bool,
+    is_co_located: bool,
 }
 
 /// Finds and locks child rows.
-struct Search<'a> {
+struct ChildSearch<'a> {
     writer: &'a Writer<'a>,
     /// The participants that store the parent table.
     parents: Vec<ParticipantId>,
 }
 
-impl<'a> Search<'a> {
+impl<'a> ChildSearch<'a> {
     fn for_children(writer: &'a Writer<'a>, parent: &Table) -> Result<Self> {
         let sites = (0..parent.fragments.len()).filter_map(|at| Route::of(parent, at)?.locks.first());
-        let places = sites.map(|site| writer.node.sites.participant(*site)).collect::<Result<BTreeSet<_>>>()?;
-        Ok(Search { writer, parents: places.into_iter().collect() })
+        let participants = sites.map(|site| writer.node.sites.participant(*site)).collect::<Result<BTreeSet<_>>>()?;
+        Ok(ChildSearch { writer, parents: participants.into_iter().collect() })
     }
 
     /// Returns and locks the child rows with the given values, each with its fragment. `at` is the parent row's former
@@ -224,14 +225,14 @@ impl<'a> Search<'a> {
     async fn rows(
         &mut self,
         parent: &Arc<Table>,
-        Sought { child, columns, fragments, together }: Sought<'_>,
+        ChildQuery { child, columns, fragments, is_co_located }: ChildQuery<'_>,
         values: &[Value],
         at: usize,
         mode: LockMode,
     ) -> Result<Vec<(usize, Row)>> {
         let positions: Vec<usize> = columns.iter().filter_map(|c| child.position(*c)).collect();
         // Determine where a child's writer may have locked the parent row, which may have moved since.
-        let held = if together {
+        let held = if is_co_located {
             vec![self.writer.node.sites.participant(route::first_replica(parent, at)?.site)?]
         } else {
             self.parents.clone()
@@ -240,10 +241,10 @@ impl<'a> Search<'a> {
         for at in fragments {
             let replica = route::first_replica(child, at)?;
             let own = self.writer.branches.branch_at(replica.site).await?;
-            let mut keys = constraints::keys(&*own, &replica, &positions, columns, values).await?;
+            let mut keys = constraints::matching_keys(&*own, &replica, &positions, columns, values).await?;
             // Release this branch before waiting for any lock, because it uses its own connection.
-            let fresh = self.fresh(&held, &replica).await?;
-            for key in constraints::keys(&*fresh, &replica, &positions, columns, values).await? {
+            let fresh = self.open_latest(&held, &replica).await?;
+            for key in constraints::matching_keys(&*fresh, &replica, &positions, columns, values).await? {
                 if !keys.contains(&key) {
                     keys.push(key);
                 }
@@ -253,21 +254,21 @@ impl<'a> Search<'a> {
                 continue;
             }
             let locked = self.writer.row_locks.lock_rows(child, at, &keys, mode, LockWait::Wait).await?;
-            let still = |row: &Row| positions.iter().zip(values).all(|(p, v)| row[*p].matches(v));
-            found.extend(locked.into_iter().filter_map(|l| l.row).filter(still).map(|row| (at, row)));
+            let still_matches = |row: &Row| positions.iter().zip(values).all(|(p, v)| row[*p].matches(v));
+            found.extend(locked.into_iter().filter_map(|l| l.row).filter(still_matches).map(|row| (at, row)));
         }
         Ok(found)
     }
 
     /// Opens a branch that sees the latest commits. First waits for transactions that have released the parent row at
     /// its participant but not yet committed at the child's.
-    async fn fresh(&self, held: &[ParticipantId], replica: &Replica) -> Result<Arc<dyn Branch>> {
+    async fn open_latest(&self, held: &[ParticipantId], replica: &Replica) -> Result<Arc<dyn Branch>> {
         let site = self.writer.node.sites.get(replica.site)?.site;
         let participant = site.participant();
         let others = held.iter().copied().filter(|held| *held != participant);
         let both: Vec<ParticipantId> = others.chain([participant]).collect();
         if both.len() > 1 {
-            self.writer.node.coordinator.open(both, |_| async { Ok(()) }).await?;
+            self.writer.node.coordinator.open_snapshots(both, |_| async { Ok(()) }).await?;
         }
         let options = BranchOptions { isolation: Isolation::ReadCommitted, read_only: true, ..*self.writer.options };
         // Open a new branch for each search, because a lock wait may have occurred since the last one.

@@ -12,13 +12,13 @@ use super::branches::Branches;
 use super::catalog::CatalogView;
 use super::constraints::deferred::DeferredChecks;
 use super::constraints::{ConstraintChecker, PendingChecks};
-use super::leaderless::{LeaderlessAccess, check_keys_stay};
+use super::leaderless::{LeaderlessAccess, check_keys_unchanged};
 use super::locks::Locker;
-use super::placement::{Known, Placement};
+use super::placement::{LockedParents, Placement};
 use super::row_locks::RowLocker;
 use super::usage::Usage;
 use crate::context::NodeContext;
-use crate::definitions::Definitions;
+use crate::indexed_catalog::Definitions;
 use crate::route::{self, Route};
 use crate::rows;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table, Value};
@@ -30,19 +30,19 @@ use cascade::Cascades;
 use futures::future::{BoxFuture, join_all};
 use outgoing::Outgoing;
 use parking_lot::Mutex;
-use repartition::{TargetWriter, inheritance};
+use repartition::{TargetWriter, target_writes};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Maximum nesting depth of foreign key cascades.
-const MAX_DEPTH: usize = 200;
+const MAX_CASCADE_DEPTH: usize = 200;
 
 /// Number of rows from which all fragments are written concurrently. At this size, throughput matters more than
 /// avoiding deadlocks through ordering.
-const BULK: usize = 1000;
+const PARALLEL_WRITE_ROWS: usize = 1000;
 
 /// A row change and the fragments that it affects.
-pub(super) struct Placed {
+pub(super) struct PlacedChange {
     pub(super) change: RowChange,
     /// The fragment of the old row.
     pub(super) from: Option<usize>,
@@ -51,7 +51,7 @@ pub(super) struct Placed {
 }
 
 /// A change to a row that other rows may reference.
-pub(super) struct Effect {
+pub(super) struct ParentChange {
     pub(super) old: Row,
     pub(super) new: Option<Row>,
     pub(super) from: usize,
@@ -62,7 +62,7 @@ pub(super) struct Effect {
 pub(super) struct Writer<'a> {
     pub(super) node: &'a NodeContext,
     pub(super) options: &'a BranchOptions,
-    pub(super) parent_cache: &'a Mutex<Known>,
+    pub(super) parent_cache: &'a Mutex<LockedParents>,
     pub(super) outgoing: &'a Mutex<Outgoing>,
     pub(super) has_events: &'a AtomicBool,
     pub(super) catalog: CatalogView<'a>,
@@ -84,11 +84,11 @@ impl Writer<'_> {
         self.check_writes(table)?;
         if changes.iter().any(|change| matches!(change, RowChange::Update { .. })) {
             self.check_updates(table)?;
-            check_keys_stay(table, &changes)?;
+            check_keys_unchanged(table, &changes)?;
         }
-        self.locks.hold(table.id, TableLock::Write).await?;
+        self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
         self.catalog.check_current(table)?;
-        if self.catalog.definitions().at_broker(table.id).is_some() {
+        if self.catalog.definitions().broker_topic(table.id).is_some() {
             return self.outgoing.lock().add(table, changes);
         }
         let placing = table.placing_positions();
@@ -96,14 +96,14 @@ impl Writer<'_> {
         for change in changes {
             let (from, to) = match &change {
                 RowChange::Insert(row) => (None, Some(self.placement.place_for_write(table, row).await?)),
-                RowChange::Delete(row) => (Some(self.placement.place_seen(table, row).await?), None),
+                RowChange::Delete(row) => (Some(self.placement.place_in_snapshot(table, row).await?), None),
                 RowChange::Update { old, new } => {
-                    let from = self.placement.place_seen(table, old).await?;
+                    let from = self.placement.place_in_snapshot(table, old).await?;
                     let stays = placing.iter().all(|p| old[*p].matches(&new[*p]));
                     (Some(from), Some(if stays { from } else { self.placement.place_for_write(table, new).await? }))
                 }
             };
-            placed.push(Placed { change, from, to });
+            placed.push(PlacedChange { change, from, to });
         }
         self.write_placed(table, placed, 0).await
     }
@@ -118,30 +118,30 @@ impl Writer<'_> {
     ) -> Result<Option<bool>> {
         let (table, at) = (&fragment.table, fragment.at);
         let replica = route::first_replica(table, at)?;
-        if route::of_fragment(table, at)?.only().is_none()
-            || table.succession_of(at).is_some()
+        if route::of_fragment(table, at)?.single_write_site().is_none()
+            || table.repartition_of(at).is_some()
             || table.leaderless().is_some()
-            || !self.node.sites.get(replica.site)?.site.updates_rows()
-            || set.iter().any(|(position, _)| concerns_others(table, *position))
+            || !self.node.sites.get(replica.site)?.site.supports_update_row()
+            || set.iter().any(|(position, _)| needs_constraint_checks(table, *position))
         {
             return Ok(None);
         }
         self.check_writes(table)?;
         self.check_updates(table)?;
-        self.locks.hold(table.id, TableLock::Write).await?;
+        self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
         self.catalog.check_current(table).map_err(Error::before_any_effect)?;
-        self.usage.changes(&table.fragments[at]);
+        self.usage.record_write(&table.fragments[at]);
         self.node.meters.count_key(table, at, key);
         let outcome = self.branches.branch_at(replica.site).await?.update_row(&replica, key, set).await;
         if matches!(outcome, Ok(true)) {
-            self.node.sites.get(replica.site)?.written.count_update();
+            self.node.sites.get(replica.site)?.write_metrics.count_update();
         }
-        self.branches.noting_loss(replica.site, outcome).map(Some)
+        self.branches.detect_site_failure(replica.site, outcome).map(Some)
     }
 
     fn check_writes(&self, table: &Table) -> Result<()> {
         if !self.options.read_only {
-            return self.leaderless.check_keeps_request(table);
+            return self.leaderless.check_supports_request_id(table);
         }
         Err(Error::new(
             ErrorKind::ReadOnlyTransaction,
@@ -163,20 +163,20 @@ impl Writer<'_> {
     pub(super) fn write_cascaded<'a>(
         &'a self,
         table: &'a Arc<Table>,
-        placed: Vec<Placed>,
+        placed: Vec<PlacedChange>,
         depth: usize,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            if depth > MAX_DEPTH {
+            if depth > MAX_CASCADE_DEPTH {
                 return Err(Error::new(ErrorKind::ProgramLimit, "foreign key cascade is nested too deeply"));
             }
-            self.locks.hold(table.id, TableLock::Write).await?;
+            self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
             self.catalog.check_current(table)?;
             self.write_placed(table, placed, depth).await
         })
     }
 
-    async fn write_placed(&self, table: &Arc<Table>, placed: Vec<Placed>, depth: usize) -> Result<()> {
+    async fn write_placed(&self, table: &Arc<Table>, placed: Vec<PlacedChange>, depth: usize) -> Result<()> {
         let definitions = self.catalog.definitions();
         let children = definitions.children(table);
         let mut checks = PendingChecks::new(table, &definitions)?;
@@ -191,40 +191,40 @@ impl Writer<'_> {
                 checks.add(old, new, at);
             }
             if let (Some(_), Some(old), Some(from)) = (children, old, p.from) {
-                effects.push(Effect { old: old.clone(), new: new.cloned(), from, to: p.to });
+                effects.push(ParentChange { old: old.clone(), new: new.cloned(), from, to: p.to });
             }
         }
         if !effects.is_empty() {
             self.parent_cache.lock().forget(table.id);
         }
         let replaces = placed.iter().any(|p| p.from.is_some());
-        let waiting = definitions.topics.get(&table.id).map_or(&[][..], |topic| &topic.waiting);
-        let events = if waiting.is_empty() { vec![] } else { new_keys(table, &placed) };
-        let inheritance = inheritance(table, &placed)?;
+        let queues = definitions.topics.get(&table.id).map_or(&[][..], |topic| &topic.waiting);
+        let events = if queues.is_empty() { vec![] } else { new_keys(table, &placed) };
+        let target_changes = target_writes(table, &placed)?;
         self.apply_placed(table, placed).await?;
         self.constraints.check_unique(&checks).await?;
         // Write the targets only after the uniqueness check, because the target of a merge cannot hold a duplicate from
         // two sources.
-        if let Some(changes) = inheritance {
-            Box::pin(self.targets.write_heirs(table, changes)).await?;
+        if let Some(changes) = target_changes {
+            Box::pin(self.targets.write_targets(table, changes)).await?;
         }
         self.constraints.check_foreign_keys(&checks).await?;
         if let Some(children) = children
             && !effects.is_empty()
         {
-            Cascades { writer: self }.follow(table, children, effects, &definitions, depth).await?;
+            Cascades { writer: self }.apply_to_children(table, children, effects, &definitions, depth).await?;
         }
         if !events.is_empty() {
-            self.tell_consumers(table, waiting, &events, &definitions, depth).await?;
+            self.enqueue_for_consumers(table, queues, &events, &definitions, depth).await?;
         }
         if replaces { self.catalog.check_children(table, &definitions) } else { Ok(()) }
     }
 
     /// Adds new events to the queue tables of their topic's consumers, which are co-located with the events.
-    async fn tell_consumers(
+    async fn enqueue_for_consumers(
         &self,
         topic: &Table,
-        waiting: &[RelationId],
+        queues: &[RelationId],
         events: &[(usize, Value)],
         definitions: &Definitions,
         depth: usize,
@@ -235,20 +235,20 @@ impl Writer<'_> {
             events.iter().for_each(|(at, id)| known.put(topic.id, None, &[id], *at));
         }
         self.has_events.store(true, Ordering::Relaxed);
-        for waiting in waiting.iter().filter_map(|id| definitions.tables.get(id)) {
-            let row = |(at, id): &(usize, Value)| Placed {
+        for queues in queues.iter().filter_map(|id| definitions.tables.get(id)) {
+            let row = |(at, id): &(usize, Value)| PlacedChange {
                 change: RowChange::Insert(vec![id.clone()]),
                 from: None,
                 to: Some(*at),
             };
-            self.write_cascaded(waiting, events.iter().map(row).collect(), depth + 1).await?;
+            self.write_cascaded(queues, events.iter().map(row).collect(), depth + 1).await?;
         }
         Ok(())
     }
 
     /// Applies changes to the replicas by fragment: first all deletions, then the other changes.
-    async fn apply_placed(&self, table: &Arc<Table>, mut placed: Vec<Placed>) -> Result<()> {
-        if let [Placed { from, to, .. }] = placed.as_slice()
+    async fn apply_placed(&self, table: &Arc<Table>, mut placed: Vec<PlacedChange>) -> Result<()> {
+        if let [PlacedChange { from, to, .. }] = placed.as_slice()
             && (from.is_none() || to.is_none() || from == to)
         {
             let at = from.or(*to).unwrap_or_default();
@@ -257,32 +257,32 @@ impl Writer<'_> {
                 None => Ok(()),
             };
         }
-        let mut gone: Vec<Vec<RowChange>> = vec![vec![]; table.fragments.len()];
-        let mut come: Vec<Vec<RowChange>> = vec![vec![]; table.fragments.len()];
-        for Placed { change, from, to } in placed {
+        let mut removed: Vec<Vec<RowChange>> = vec![vec![]; table.fragments.len()];
+        let mut added: Vec<Vec<RowChange>> = vec![vec![]; table.fragments.len()];
+        for PlacedChange { change, from, to } in placed {
             match (change, from, to) {
                 (RowChange::Update { old, new }, Some(from), Some(to)) if from != to => {
-                    gone[from].push(RowChange::Delete(old));
-                    come[to].push(RowChange::Insert(new));
+                    removed[from].push(RowChange::Delete(old));
+                    added[to].push(RowChange::Insert(new));
                 }
-                (change @ RowChange::Delete(_), Some(at), _) => gone[at].push(change),
-                (change, _, Some(at)) => come[at].push(change),
+                (change @ RowChange::Delete(_), Some(at), _) => removed[at].push(change),
+                (change, _, Some(at)) => added[at].push(change),
                 _ => return Err(Error::internal("row change has no fragment")),
             }
         }
-        self.apply_in_order(table, gone).await?;
-        if come.iter().map(Vec::len).sum::<usize>() < BULK {
-            return self.apply_in_order(table, come).await;
+        self.apply_in_order(table, removed).await?;
+        if added.iter().map(Vec::len).sum::<usize>() < PARALLEL_WRITE_ROWS {
+            return self.apply_in_order(table, added).await;
         }
-        let side_by_side = parts(come).map(|(at, changes)| self.apply_at(table, at, changes));
+        let concurrent = non_empty_batches(added).map(|(at, changes)| self.apply_at(table, at, changes));
         // Run all lookups to completion even if one fails, so that none is cancelled midway.
-        join_all(side_by_side).await.into_iter().collect()
+        join_all(concurrent).await.into_iter().collect()
     }
 
     /// Applies batches in fragment order, so that two transactions with the same values conflict on the first fragment
     /// instead of deadlocking.
     async fn apply_in_order(&self, table: &Arc<Table>, batches: Vec<Vec<RowChange>>) -> Result<()> {
-        for (at, changes) in parts(batches) {
+        for (at, changes) in non_empty_batches(batches) {
             self.apply_at(table, at, changes).await?;
         }
         Ok(())
@@ -298,22 +298,25 @@ impl Writer<'_> {
         let Some((last, others)) = writes.split_last() else {
             return Err(Error::internal(format!("a fragment of table \"{}\" has no replica", table.name)));
         };
-        self.usage.changes(&table.fragments[at]);
+        self.usage.record_write(&table.fragments[at]);
         let images = (!joining.is_empty()).then(|| changes.clone());
         for site in others {
             let replica = route::replica(table, at, *site)?;
-            self.node.sites.get(*site)?.written.count(&changes);
-            self.branches
-                .noting_loss(*site, self.branches.branch_at(*site).await?.apply(&replica, changes.clone()).await)?;
+            self.node.sites.get(*site)?.write_metrics.count(&changes);
+            self.branches.detect_site_failure(
+                *site,
+                self.branches.branch_at(*site).await?.apply(&replica, changes.clone()).await,
+            )?;
         }
         let replica = route::replica(table, at, *last)?;
-        self.node.sites.get(*last)?.written.count(&changes);
-        self.branches.noting_loss(*last, self.branches.branch_at(*last).await?.apply(&replica, changes).await)?;
+        self.node.sites.get(*last)?.write_metrics.count(&changes);
+        self.branches
+            .detect_site_failure(*last, self.branches.branch_at(*last).await?.apply(&replica, changes).await)?;
         if let Some(images) = images {
-            let images = rows::images(table, images);
-            for (site, copy) in joining {
-                let outcome = self.backfill.write_joining(table, at, (*site, copy.stale), &images).await;
-                self.branches.noting_loss(*site, outcome)?;
+            let images = rows::after_images(table, images);
+            for (site, backfill) in joining {
+                let outcome = self.backfill.write_joining(table, at, (*site, backfill.stale), &images).await;
+                self.branches.detect_site_failure(*site, outcome)?;
             }
         }
         Ok(())
@@ -322,7 +325,7 @@ impl Writer<'_> {
 
 /// Returns true if updating a column needs further work, because it determines placement or is subject to a unique,
 /// foreign key, NOT NULL or CHECK constraint.
-fn concerns_others(table: &Table, position: usize) -> bool {
+fn needs_constraint_checks(table: &Table, position: usize) -> bool {
     let column = &table.columns[position];
     let unique = table.indexes.iter().filter(|i| i.unique).any(|i| i.columns.contains(&column.id));
     let refers = table.foreign_keys.iter().any(|key| key.columns.contains(&column.id));
@@ -331,7 +334,7 @@ fn concerns_others(table: &Table, position: usize) -> bool {
 }
 
 /// Returns the fragment and the single-column key of each inserted row.
-fn new_keys(table: &Table, placed: &[Placed]) -> Vec<(usize, Value)> {
+fn new_keys(table: &Table, placed: &[PlacedChange]) -> Vec<(usize, Value)> {
     let new = placed.iter().filter_map(|p| match (&p.change, p.to) {
         (RowChange::Insert(row), Some(at)) => Some((at, table.key_of(row).pop()?)),
         _ => None,
@@ -340,6 +343,6 @@ fn new_keys(table: &Table, placed: &[Placed]) -> Vec<(usize, Value)> {
 }
 
 /// Returns the non-empty batches with their fragment positions.
-fn parts(batches: Vec<Vec<RowChange>>) -> impl Iterator<Item = (usize, Vec<RowChange>)> {
+fn non_empty_batches(batches: Vec<Vec<RowChange>>) -> impl Iterator<Item = (usize, Vec<RowChange>)> {
     batches.into_iter().enumerate().filter(|(_, changes)| !changes.is_empty())
 }

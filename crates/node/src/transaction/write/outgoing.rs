@@ -8,7 +8,7 @@ use atoll_ports::site::RowChange;
 use std::sync::Arc;
 
 /// Maximum memory for buffered events, in bytes.
-const BYTES: usize = 256 << 20;
+const MAX_BUFFERED_BYTES: usize = 256 << 20;
 
 #[derive(Default)]
 pub(crate) struct Outgoing {
@@ -32,8 +32,9 @@ impl Outgoing {
             } else if self.topic.as_ref().is_some_and(|other| other.id != topic.id) {
                 return Err(Error::unsupported("a transaction cannot send events to more than one broker topic"));
             }
-            if self.bytes > BYTES {
-                let message = format!("transaction exceeds the limit of {} MB of events for a broker", BYTES >> 20);
+            if self.bytes > MAX_BUFFERED_BYTES {
+                let message =
+                    format!("transaction exceeds the limit of {} MB of events for a broker", MAX_BUFFERED_BYTES >> 20);
                 return Err(Error::new(ErrorKind::OutOfMemory, message).hint("Commit more often."));
             }
             self.bytes += size(&event);

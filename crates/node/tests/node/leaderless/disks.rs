@@ -8,11 +8,12 @@ use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::transport::memory::Network;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, FragmentId, NewColumn, NewFragmentation, NewIndex, NewTable, NodeId,
-    ParticipantId, Replication, Reshape, Result, Row, Site, SiteEngine, SiteId, SqlType, SuccessionStep, Table, Value,
+    ParticipantId, RepartitionOp, RepartitionStep, Replication, Result, Row, Site, SiteEngine, SiteId, SqlType, Table,
+    Value,
 };
 use atoll_node::{Peers, Replicator};
 use atoll_ports::site::{BranchOptions, KeyRange, Replica, RowChange, ScanRequest};
-use atoll_ports::transport::{Answerers, Service};
+use atoll_ports::transport::{RpcHandlers, Service};
 use atoll_storage::{Store, StoreOptions, TxnOptions};
 use futures::TryStreamExt as _;
 use rand::rngs::StdRng;
@@ -117,11 +118,11 @@ impl Cluster {
             engine.mark_leaderless_replicas_stale().await?;
         }
         let (me, address) = (node_id(at), node_id(at).to_string());
-        let transport = self.network.of(me, &address);
+        let transport = self.network.transport(me, &address);
         let peers = Peers { me, transport, address: Box::new(|node: NodeId| Some(node.to_string())) };
         let replicator = Replicator::new(engine.clone(), Some(peers));
-        self.network.listen(&address, Answerers::default().with(Service::Leaderless, replicator.clone()));
-        replicator.follow(&self.catalog);
+        self.network.listen(&address, RpcHandlers::default().with(Service::Leaderless, replicator.clone()));
+        replicator.apply_catalog(&self.catalog);
         Ok(Node { engine, replicator })
     }
 
@@ -182,43 +183,46 @@ impl Cluster {
     }
 
     /// Waits until all replicas have converged, as every change of the table's definition does first.
-    async fn settle(&self, at: usize) -> Result<()> {
+    async fn converge(&self, at: usize) -> Result<()> {
         let table = table_of(&self.catalog);
         for fragment in &table.fragments {
-            retried(async || self.nodes[at].replicator.settle(fragment.id, &self.sites).await).await?;
+            retried(async || self.nodes[at].replicator.converge(fragment.id, &self.sites).await).await?;
         }
         Ok(())
     }
 
     fn publish(&mut self, catalog: Catalog) {
         self.catalog = Arc::new(catalog);
-        self.nodes.iter().for_each(|node| node.replicator.follow(&self.catalog));
+        self.nodes.iter().for_each(|node| node.replicator.apply_catalog(&self.catalog));
     }
 
     /// Splits or merges as a transaction does, with one node's replicas as the source. Returns the new names.
-    async fn reshape(&mut self, source: usize, reshape: Reshape) -> Result<Vec<String>> {
-        self.settle(source).await?;
+    async fn reshape(&mut self, source: usize, reshape: RepartitionOp) -> Result<Vec<String>> {
+        self.converge(source).await?;
         let command = |step| CatalogCommand::Succession { table: "t".to_owned(), step };
-        let begun = self.catalog.apply(&command(SuccessionStep::Begin { reshape, by_load: false, down: vec![] }))?;
+        let begun = self.catalog.apply(&command(RepartitionStep::Begin { reshape, by_load: false, down: vec![] }))?;
         let (table, rows) = (table_of(&begun), self.rows_at(source).await?);
-        let plain = Arc::new(Table { replication: Replication::All, ..(*table).clone() });
-        let is_moved = |row: &&Row| table.place_key(&[&row[0]]).is_some_and(|at| table.sources().contains(&at));
+        let unversioned = Arc::new(Table { replication: Replication::All, ..(*table).clone() });
+        let is_moved =
+            |row: &&Row| table.place_key(&[&row[0]]).is_some_and(|at| table.source_positions().contains(&at));
         for at in 0..NODES {
             let branch = self.nodes[at].engine.site(self.sites[at])?.begin(BranchOptions::default()).await?;
-            for (position, heir) in table.heirs().iter().enumerate() {
-                branch.define(&self.replica(at, &table, heir.id), None).await?;
-                let own = rows.iter().filter(is_moved).filter(|row| table.heir_of(row) == Some(position));
-                branch.apply(&self.replica(at, &plain, heir.id), own.cloned().map(RowChange::Insert).collect()).await?;
+            for (position, target) in table.target_fragments().iter().enumerate() {
+                branch.define(&self.replica(at, &table, target.id), None).await?;
+                let own = rows.iter().filter(is_moved).filter(|row| table.target_of(row) == Some(position));
+                branch
+                    .apply(&self.replica(at, &unversioned, target.id), own.cloned().map(RowChange::Insert).collect())
+                    .await?;
             }
             branch.commit().await?;
         }
-        self.publish(begun.apply(&command(SuccessionStep::Switch))?);
-        Ok(table.heirs().iter().map(|heir| heir.name.clone()).collect())
+        self.publish(begun.apply(&command(RepartitionStep::Switch))?);
+        Ok(table.target_fragments().iter().map(|target| target.name.clone()).collect())
     }
 
     async fn split(&mut self, source: usize) -> Result<Vec<String>> {
         let fragment = table_of(&self.catalog).fragments[0].name.clone();
-        self.reshape(source, Reshape::Split { fragment, at: None }).await
+        self.reshape(source, RepartitionOp::Split { fragment, at: None }).await
     }
 
     /// Accepts the loss of every fragment, and returns for how many that was necessary.
@@ -242,13 +246,13 @@ async fn lose_a_disk(seed: u64) -> Result<()> {
     let (is_split_first, is_blank, is_marked) = (seed & 1 == 0, seed & 2 == 0, seed & 4 == 0);
     let (mut rng, mut cluster) = (StdRng::seed_from_u64(seed), Cluster::new().await?);
     let (victim, context) = (rng.random_range(0..NODES), format!("seed {seed}"));
-    let (mut backups, mut heirs) = (vec![], vec![]);
+    let (mut backups, mut targets) = (vec![], vec![]);
     for round in 0..3 {
         cluster.insert(rng.random_range(0..NODES), rng.random_range(10..30)).await?;
-        cluster.settle(rng.random_range(0..NODES)).await?;
+        cluster.converge(rng.random_range(0..NODES)).await?;
         backups.push(cluster.backup(victim)?);
-        if is_split_first && heirs.is_empty() && (round == 2 || rng.random_bool(0.3)) {
-            heirs = cluster.split(rng.random_range(0..NODES)).await?;
+        if is_split_first && targets.is_empty() && (round == 2 || rng.random_bool(0.3)) {
+            targets = cluster.split(rng.random_range(0..NODES)).await?;
         }
     }
     let backup = if is_blank { Backup::new() } else { backups.swap_remove(rng.random_range(0..backups.len())) };
@@ -258,14 +262,14 @@ async fn lose_a_disk(seed: u64) -> Result<()> {
     if is_marked && let Ok(rows) = cluster.rows_at(victim).await {
         assert_eq!(rows.len() as i64, cluster.rows, "{context}: a stale replica served a read");
     }
-    if heirs.is_empty() {
-        heirs = cluster.split(victim).await?;
+    if targets.is_empty() {
+        targets = cluster.split(victim).await?;
         cluster.assert_complete(&context).await?;
     }
-    cluster.reshape(victim, Reshape::Merge(heirs[0].clone(), heirs[1].clone())).await?;
+    cluster.reshape(victim, RepartitionOp::Merge(targets[0].clone(), targets[1].clone())).await?;
     cluster.assert_complete(&context).await?;
     cluster.insert(victim, 5).await?;
-    cluster.settle(victim).await?;
+    cluster.converge(victim).await?;
     cluster.assert_complete(&context).await
 }
 
@@ -281,13 +285,13 @@ async fn a_lost_or_restored_disk_loses_no_row_before_or_after_a_split() {
 async fn a_restored_replica_keeps_the_writes_that_only_it_has() -> Result<()> {
     let mut cluster = Cluster::new().await?;
     cluster.insert(2, 10).await?;
-    cluster.settle(0).await?;
+    cluster.converge(0).await?;
     cluster.stop(2);
     cluster.insert(2, 10).await?;
     let backup = cluster.backup(2)?;
     cluster.insert(0, 10).await?;
     cluster.restore(2, &backup, true).await?;
-    cluster.settle(0).await?;
+    cluster.converge(0).await?;
     cluster.assert_complete("after the restore").await
 }
 
@@ -297,7 +301,7 @@ async fn a_replica_from_before_a_change_of_the_definition_is_rebuilt() -> Result
     cluster.insert(0, 10).await?;
     let mut backups = vec![];
     for column in ["k", "v"] {
-        cluster.settle(0).await?;
+        cluster.converge(0).await?;
         backups.push(cluster.backup(2)?);
         let before = table_of(&cluster.catalog);
         let index = NewIndex { name: None, columns: vec![column.into()], unique: false, constraint: false };
@@ -322,7 +326,7 @@ async fn a_replica_from_before_a_change_of_the_definition_is_rebuilt() -> Result
             cluster.restore(at, &backup, true).await?;
         }
         cluster.accept_loss().await?;
-        cluster.settle(0).await?;
+        cluster.converge(0).await?;
         let (table, mut indexed) = (table_of(&cluster.catalog), 0);
         let branch = cluster.nodes[2].engine.site(cluster.sites[2])?.begin(BranchOptions::default()).await?;
         for fragment in &table.fragments {
@@ -341,7 +345,7 @@ async fn without_a_good_replica_nothing_serves_until_the_loss_is_accepted() -> R
     let mut cluster = Cluster::new().await?;
     cluster.insert(2, 20).await?;
     cluster.split(0).await?;
-    cluster.settle(0).await?;
+    cluster.converge(0).await?;
     assert_eq!(cluster.accept_loss().await?, 0, "all replicas are good");
     (0..NODES).for_each(|at| cluster.stop(at));
     for at in 0..2 {
@@ -358,9 +362,9 @@ async fn without_a_good_replica_nothing_serves_until_the_loss_is_accepted() -> R
     for at in 0..NODES {
         let error = cluster.rows_at(at).await.expect_err("the replica is stale");
         assert!(table.fragments.iter().any(|fragment| error.message().contains(&fragment.name)), "{error}");
-        assert!(cluster.nodes[at].replicator.settle(first.id, &cluster.sites).await.is_err());
+        assert!(cluster.nodes[at].replicator.converge(first.id, &cluster.sites).await.is_err());
     }
     assert_eq!(cluster.accept_loss().await?, table.fragments.len());
-    cluster.settle(0).await?;
+    cluster.converge(0).await?;
     cluster.assert_complete("after accepting the loss").await
 }

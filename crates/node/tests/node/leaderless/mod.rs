@@ -12,17 +12,17 @@
 //! `ATOLL_LEADERLESS_SEEDS` sets the number of schedules.
 
 mod disks;
-mod forgetting;
-mod world;
+mod simulation;
+mod tombstones;
 
 use atoll_model::Conflict;
-use world::{Defect, World};
+use simulation::{Defect, Simulation};
 
 const RULES: [Conflict; 3] = [Conflict::Crdt, Conflict::Lww, Conflict::Vector];
 
-async fn run(seed: u64, conflict: Conflict, defect: Defect) -> Result<world::Counts, String> {
+async fn run(seed: u64, conflict: Conflict, defect: Defect) -> Result<simulation::Counts, String> {
     let outcome = async {
-        let mut world = World::new(seed, conflict, defect)?;
+        let mut world = Simulation::new(seed, conflict, defect)?;
         for _ in 0..500 {
             world.step().await?;
         }
@@ -32,7 +32,7 @@ async fn run(seed: u64, conflict: Conflict, defect: Defect) -> Result<world::Cou
 }
 
 #[tokio::test]
-async fn copies_converge_and_lose_nothing_in_silence() -> Result<(), String> {
+async fn replicas_converge_and_report_every_lost_update() -> Result<(), String> {
     let seeds = std::env::var("ATOLL_LEADERLESS_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(18);
     let mut total = [0; 5];
     for (seed, conflict) in (0..seeds).zip(RULES.into_iter().cycle()) {
@@ -46,7 +46,7 @@ async fn copies_converge_and_lose_nothing_in_silence() -> Result<(), String> {
 
 /// Verifies that the checks can fail.
 #[tokio::test]
-async fn planted_defects_are_found() {
+async fn detects_injected_defects() {
     use Defect::{AgedTombstones, EarlyClock, Gap, LateTransfers, NoRequestIds, UnnoticedLoss};
     for defect in [Gap, EarlyClock, AgedTombstones, LateTransfers, NoRequestIds, UnnoticedLoss] {
         let mut found = None;
@@ -57,6 +57,6 @@ async fn planted_defects_are_found() {
             }
         }
         println!("{defect:?}: {found:?}");
-        assert!(found.is_some_and(|found| found.contains(world::BROKEN)), "{defect:?} was not detected");
+        assert!(found.is_some_and(|found| found.contains(simulation::BROKEN)), "{defect:?} was not detected");
     }
 }

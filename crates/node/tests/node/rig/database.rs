@@ -25,7 +25,7 @@ pub struct Database {
     name: String,
 }
 
-fn told(error: Box<dyn std::error::Error>) -> Box<dyn std::error::Error + Send + Sync> {
+fn to_send_error(error: Box<dyn std::error::Error>) -> Box<dyn std::error::Error + Send + Sync> {
     error.to_string().into()
 }
 
@@ -36,7 +36,7 @@ impl Database {
             Engine::Postgres => Self::postgres(&["max_prepared_transactions=50"]).await,
             Engine::Maria => {
                 let server = Maria::start().await?;
-                let name = server.database().await.map_err(told)?;
+                let name = server.database().await.map_err(to_send_error)?;
                 Ok(Database { server: Backend::Maria(Box::new(server)), name })
             }
         }
@@ -45,7 +45,7 @@ impl Database {
     /// Starts a PostgreSQL server with the given settings.
     pub async fn postgres(settings: &[&str]) -> TestResult<Self> {
         let server = Server::start_with(settings).await?;
-        let name = server.database().await.map_err(told)?;
+        let name = server.database().await.map_err(to_send_error)?;
         Ok(Database { server: Backend::Postgres(server), name })
     }
 
@@ -75,7 +75,7 @@ impl Database {
         match &self.server {
             Backend::Postgres(server) => {
                 let sql = "SELECT count(*) FROM pg_prepared_xacts WHERE starts_with(gid, 'atoll_')";
-                server.number(&self.name, sql).await.map_err(told)
+                server.number(&self.name, sql).await.map_err(to_send_error)
             }
             Backend::Maria(server) => {
                 let mut conn = Conn::from_url(server.url(&self.name)).await?;
@@ -89,16 +89,16 @@ impl Database {
     /// Runs SQL statements.
     pub async fn run(&self, sql: &str) -> TestResult {
         match &self.server {
-            Backend::Postgres(server) => server.run(&self.name, sql).await.map_err(told),
-            Backend::Maria(server) => server.run(&self.name, sql).await.map_err(told),
+            Backend::Postgres(server) => server.run(&self.name, sql).await.map_err(to_send_error),
+            Backend::Maria(server) => server.run(&self.name, sql).await.map_err(to_send_error),
         }
     }
 
     /// Runs a query that returns a single number.
     pub async fn number(&self, sql: &str) -> TestResult<i64> {
         match &self.server {
-            Backend::Postgres(server) => server.number(&self.name, sql).await.map_err(told),
-            Backend::Maria(server) => server.number(&self.name, sql).await.map_err(told),
+            Backend::Postgres(server) => server.number(&self.name, sql).await.map_err(to_send_error),
+            Backend::Maria(server) => server.number(&self.name, sql).await.map_err(to_send_error),
         }
     }
 
@@ -107,14 +107,14 @@ impl Database {
         match &self.server {
             Backend::Postgres(server) => {
                 let sql = format!("BEGIN; SELECT pg_current_xact_id(); PREPARE TRANSACTION '{name}'");
-                server.run(&self.name, &sql).await.map_err(told)
+                server.run(&self.name, &sql).await.map_err(to_send_error)
             }
             Backend::Maria(server) => {
                 let entry = format!(
                     "INSERT INTO atoll_branches (name, xid, session, made) VALUES ('{name}', 'x{name}', 1, NOW())"
                 );
                 let sql = format!("XA START 'x{name}'; {entry}; XA END 'x{name}'; XA PREPARE 'x{name}'");
-                server.run(&self.name, &sql).await.map_err(told)
+                server.run(&self.name, &sql).await.map_err(to_send_error)
             }
         }
     }
@@ -123,7 +123,7 @@ impl Database {
     pub async fn all_prepared(&self) -> TestResult<i64> {
         match &self.server {
             Backend::Postgres(server) => {
-                server.number(&self.name, "SELECT count(*) FROM pg_prepared_xacts").await.map_err(told)
+                server.number(&self.name, "SELECT count(*) FROM pg_prepared_xacts").await.map_err(to_send_error)
             }
             Backend::Maria(_) => self.prepared().await,
         }
@@ -147,7 +147,7 @@ impl Database {
                 }
             }
         };
-        number.map_err(told)
+        number.map_err(to_send_error)
     }
 
     /// Returns true if the URL refers to a MariaDB test server.

@@ -3,14 +3,14 @@
 
 #![allow(dead_code, unused_macros, unused_imports, reason = "each test file uses only part of the fixture")]
 
-pub mod cut;
 pub mod database;
+pub mod faults;
 #[path = "../../../../adapters/tests/conformance/maria.rs"]
 pub mod maria;
 #[path = "../../../../adapters/tests/conformance/server.rs"]
 pub mod server;
 
-use crate::world::{by_list, int, known, list_fragment, short, table, text};
+use crate::fixture::{by_list, int, list_fragment, ready_value, short_timeout_options, table, text};
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::site::mysql::MysqlSite;
 use atoll_adapters::site::postgres::PostgresSite;
@@ -20,9 +20,9 @@ use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::site::{BranchOptions, KeyRange, LockMode, LockWait, ParticipantId, RowChange, ScanRequest, Site};
 use atoll_protocol::Backoff;
 use atoll_storage::{Store, StoreOptions};
-use cut::{Cut, CutSite};
 use database::Database;
 pub use database::Engine;
+use faults::{FaultInjector, FaultySite};
 use futures::TryStreamExt as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -53,24 +53,24 @@ pub(crate) use over_engines;
 pub type TestResult<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 /// The initial balance of each account.
-pub const EACH: i32 = 1000;
+pub const INITIAL_BALANCE: i32 = 1000;
 
 struct Factory {
     engine: Arc<EmbeddedEngine>,
-    cut: Arc<Cut>,
+    faults: Arc<FaultInjector>,
 }
 
 impl Environment for Factory {
     fn open(&self, site: &Definition, _run: u32) -> atoll_model::Result<Arc<dyn Site>> {
         let open = atoll_adapters::site::open(&self.engine, site)?;
-        Ok(Arc::new(CutSite { site: open, cut: self.cut.clone() }))
+        Ok(Arc::new(FaultySite { site: open, faults: self.faults.clone() }))
     }
 }
 
 /// One incarnation of a node, on its own runtime so that a crash stops all of its tasks.
 pub struct Run {
     pub node: Arc<Node>,
-    pub cut: Arc<Cut>,
+    pub faults: Arc<FaultInjector>,
     store: Arc<Store>,
     runtime: Runtime,
 }
@@ -78,30 +78,30 @@ pub struct Run {
 impl Run {
     fn start(dir: &TempDir, timeout: Duration) -> TestResult<Self> {
         let runtime = runtime()?;
-        let cut = Arc::<Cut>::default();
+        let faults = Arc::<FaultInjector>::default();
         let (store, node) = runtime.block_on(async {
             let store = Arc::new(Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?);
             let engine = EmbeddedEngine::new(store.clone(), ParticipantId(0), 16 << 20)?;
             let options = TransactionOptions {
                 timeout,
-                retry: Backoff { first: Duration::from_millis(20), most: Duration::from_millis(500) },
+                retry: Backoff { initial_delay: Duration::from_millis(20), max_delay: Duration::from_millis(500) },
                 ..TransactionOptions::default()
             };
-            let node = Node::open_with(Box::new(Factory { engine, cut: cut.clone() }), options).await?;
+            let node = Node::open_with(Box::new(Factory { engine, faults: faults.clone() }), options).await?;
             Ok::<_, atoll_model::Error>((store, node))
         })?;
-        Ok(Run { node, cut, store, runtime })
+        Ok(Run { node, faults, store, runtime })
     }
 
-    pub fn block_on<T>(&self, what: impl Future<Output = T>) -> T {
-        self.runtime.block_on(what)
+    pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.runtime.block_on(future)
     }
 
     pub fn spawn<T: Send + 'static>(
         &self,
-        what: impl Future<Output = T> + Send + 'static,
+        future: impl Future<Output = T> + Send + 'static,
     ) -> tokio::task::JoinHandle<T> {
-        self.runtime.spawn(what)
+        self.runtime.spawn(future)
     }
 
     /// Marks the store's group members stale, as a node does when the cluster detects that it was rolled back.
@@ -111,7 +111,7 @@ impl Run {
     }
 
     /// Simulates a crash by stopping all tasks.
-    pub fn die(self) {
+    pub fn crash(self) {
         let Run { node, store, runtime, .. } = self;
         drop((node, store));
         runtime.shutdown_timeout(Duration::from_secs(10));
@@ -187,14 +187,14 @@ impl Rig {
     /// Crashes and restarts the node.
     pub fn restart(&mut self) -> TestResult {
         if let Some(run) = self.run.take() {
-            run.die();
+            run.crash();
         }
         self.run = Some(Run::start(&self.dir, self.timeout)?);
         Ok(())
     }
 
     /// Starts a second node on a copy of the current data directory.
-    pub fn twin(&self) -> TestResult<(TempDir, Run)> {
+    pub fn start_on_copied_directory(&self) -> TestResult<(TempDir, Run)> {
         let dir = tempfile::tempdir()?;
         let copied =
             std::process::Command::new("cp").arg("-R").arg(self.dir.path().join(".")).arg(dir.path()).status()?;
@@ -206,7 +206,7 @@ impl Rig {
     pub fn ddl(&self, command: CatalogCommand) -> TestResult {
         let node = self.node();
         self.run().block_on(async {
-            let txn = node.begin(short());
+            let txn = node.begin(short_timeout_options());
             txn.apply(command).await?;
             txn.commit().await?;
             Ok(())
@@ -221,9 +221,9 @@ impl Rig {
         }
         let node = self.node();
         self.run().block_on(async {
-            let txn = node.begin(short());
-            let rows = (0..3).map(|id| account(id, EACH)).collect();
-            crate::world::insert(&*txn, "accounts", rows).await?;
+            let txn = node.begin(short_timeout_options());
+            let rows = (0..3).map(|id| account(id, INITIAL_BALANCE)).collect();
+            crate::fixture::insert(&*txn, "accounts", rows).await?;
             txn.commit().await?;
             Ok(())
         })
@@ -249,7 +249,7 @@ impl Rig {
     /// Returns the balances without waiting.
     pub fn balances_now(&self) -> TestResult<Vec<i32>> {
         let node = self.node().clone();
-        Ok(self.run().block_on(async move { balances(&*node.begin(patient())).await })?)
+        Ok(self.run().block_on(async move { balances(&*node.begin(long_lock_timeout())).await })?)
     }
 
     /// Returns the number of prepared transactions on the servers.
@@ -264,11 +264,11 @@ impl Rig {
     }
 
     /// Waits until no prepared transaction is left.
-    pub fn settle(&self) -> TestResult {
+    pub fn wait_until_resolved(&self) -> TestResult {
         let deadline = Instant::now() + Duration::from_secs(20);
         while self.prepared()? > 0 {
             if Instant::now() > deadline {
-                return Err(format!("left in doubt: {:?}", known(self.node().views().transactions())).into());
+                return Err(format!("left in doubt: {:?}", ready_value(self.node().views().transactions())).into());
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -279,7 +279,7 @@ impl Rig {
 impl Drop for Rig {
     fn drop(&mut self) {
         if let Some(run) = self.run.take() {
-            run.die();
+            run.crash();
         }
     }
 }
@@ -308,7 +308,7 @@ pub fn account(id: i32, n: i32) -> Vec<Value> {
     vec![int(id), text(region(id)), int(n)]
 }
 
-pub fn patient() -> BranchOptions {
+pub fn long_lock_timeout() -> BranchOptions {
     BranchOptions { lock_timeout: Duration::from_secs(10), ..BranchOptions::default() }
 }
 

@@ -1,11 +1,11 @@
 //! Views of this node's sessions and statement statistics.
 
-use super::table::{Definition, Source, asked, b, maybe, o, t, table};
+use super::table::{Definition, Source, async_table, b, maybe, o, t, table};
 use crate::pg::functions::definitions as def;
 use crate::rows::number;
 use crate::session::StatementTotals;
 use atoll_model::{Row, Value};
-use atoll_ports::cluster::TransactionAt;
+use atoll_ports::cluster::NodeTransactionId;
 use futures::FutureExt as _;
 
 fn statements(source: &Source<'_>) -> Vec<StatementTotals> {
@@ -21,35 +21,35 @@ pub(super) fn tables() -> Vec<Definition> {
              backend_start:z xact_start:z query_start:z state_change:z wait_event_type:t wait_event:t state:t backend_xid:l \
              backend_xmin:l query_id:l query:t backend_type:t",
             |s| {
-                let row = |known: Row| {
+                let row = |entry: Row| {
                     let [pid, user, application, began, transaction, query_began, changed, state, xid, query] =
-                        <[Value; 10]>::try_from(known).ok()?;
+                        <[Value; 10]>::try_from(entry).ok()?;
                     let oid = match &user {
                         Value::Text(name) => o(def::role_oid(s.catalog, name)),
                         _ => Value::Null,
                     };
-                    let nothing = || Value::Null;
+                    let null = || Value::Null;
                     Some(vec![
                         o(def::DATABASE),
                         t("atoll"),
                         pid,
-                        nothing(),
+                        null(),
                         oid,
                         user,
                         application,
-                        nothing(),
-                        nothing(),
-                        nothing(),
+                        null(),
+                        null(),
+                        null(),
                         began,
                         transaction,
                         query_began,
                         changed,
-                        nothing(),
-                        nothing(),
+                        null(),
+                        null(),
                         state,
                         xid,
-                        nothing(),
-                        nothing(),
+                        null(),
+                        null(),
                         query,
                         t("client backend"),
                     ])
@@ -62,14 +62,14 @@ pub(super) fn tables() -> Vec<Definition> {
             "userid:o dbid:o toplevel:b queryid:l query:t plans:l total_plan_time:d calls:l total_exec_time:d min_exec_time:d \
              max_exec_time:d mean_exec_time:d stddev_exec_time:d rows:l",
             |s| {
-                let row = |StatementTotals { user, text, totals, .. }| {
-                    let id = Value::Int8(atoll_model::hash_values(&[&t(&user), &t(&text)]).cast_signed());
+                let row = |StatementTotals { user, normalized_text, totals, .. }| {
+                    let id = Value::Int8(atoll_model::hash_values(&[&t(&user), &t(&normalized_text)]).cast_signed());
                     vec![
                         o(def::role_oid(s.catalog, &user)),
                         o(def::DATABASE),
                         b(true),
                         id,
-                        t(text),
+                        t(normalized_text),
                         Value::Null,
                         Value::Null,
                         number(totals.calls),
@@ -88,7 +88,7 @@ pub(super) fn tables() -> Vec<Definition> {
 }
 
 /// Returns the activity views in the schema `atoll`.
-pub(super) fn own() -> Vec<Definition> {
+pub(super) fn atoll_views() -> Vec<Definition> {
     const STATEMENTS: &str = "user_name:t query:t calls:l failed:l rows:l total_ms:d mean_ms:d max_ms:d last_call:z \
                               p95_ms:d fragments:l sites:l advice:t";
     vec![
@@ -96,25 +96,31 @@ pub(super) fn own() -> Vec<Definition> {
             s.session.map(|session| session.cache()).into_iter().collect()
         }),
         table("cached_answers", "user_name:t query:t bytes:l made_at:z", |s| {
-            s.session.map(|session| session.cached_answers()).unwrap_or_default()
+            s.session.map(|session| session.cached_results()).unwrap_or_default()
         }),
-        table("statements", STATEMENTS, |s| statements(s).into_iter().map(|known| statement(s, known)).collect()),
+        table("statements", STATEMENTS, |s| statements(s).into_iter().map(|entry| statement(s, entry)).collect()),
         table("history", "began:z seconds:d statements:l failed:l rows:l mean_ms:d p95_ms:d lag_seconds:d", |s| {
             s.session.map(|session| session.history()).unwrap_or_default()
         }),
-        asked("waits", "node:l transaction_id:l blocked_by_node:l blocked_by:l", |asking| {
-            let at = |(node, id): TransactionAt| [node.map_or(Value::Null, |node| number(node.0.into())), number(id)];
-            let row = move |(waits, holds)| [at(waits), at(holds)].concat();
-            async move { asking.cluster.views().waits().await.into_iter().map(row).collect() }.boxed()
+        async_table("waits", "node:l transaction_id:l blocked_by_node:l blocked_by:l", |context| {
+            let at =
+                |(node, id): NodeTransactionId| [node.map_or(Value::Null, |node| number(node.0.into())), number(id)];
+            let row = move |(waiter, holder)| [at(waiter), at(holder)].concat();
+            async move { context.cluster.views().waits().await.into_iter().map(row).collect() }.boxed()
         }),
     ]
 }
 
-fn statement(s: &Source<'_>, StatementTotals { user, text, totals, searches }: StatementTotals) -> Row {
-    let advice = searches.iter().find_map(|search| search.advice(totals.rows / totals.calls, s.catalog, &**s.cluster));
+fn statement(
+    s: &Source<'_>,
+    StatementTotals { user, normalized_text, totals, filter_columns }: StatementTotals,
+) -> Row {
+    let advice = filter_columns
+        .iter()
+        .find_map(|search| search.suggest_index(totals.rows / totals.calls, s.catalog, &**s.cluster));
     vec![
         t(user),
-        t(text),
+        t(normalized_text),
         number(totals.calls),
         number(totals.failed),
         number(totals.rows),

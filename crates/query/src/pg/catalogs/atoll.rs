@@ -15,15 +15,15 @@ pub(super) fn tables() -> Vec<Definition> {
                 .values()
                 .chain(s.catalog.services.values())
                 .map(|site| {
-                    let here = s
+                    let fragment_count = s
                         .catalog
                         .tables
                         .values()
                         .flat_map(|x| &x.fragments)
-                        .filter(|f| f.copies().any(|copy| copy == site.id))
+                        .filter(|f| f.all_replicas().any(|copy| copy == site.id))
                         .count();
                     let node = site.node().map_or(Value::Null, |node| Value::Int8(node.0.into()));
-                    vec![o(site.id.0), t(&site.name), t(site.engine.name()), node, Value::Int8(here as i64)]
+                    vec![o(site.id.0), t(&site.name), t(site.engine.name()), node, Value::Int8(fragment_count as i64)]
                 })
                 .collect()
         }),
@@ -33,7 +33,7 @@ pub(super) fn tables() -> Vec<Definition> {
                 .values()
                 .map(|x| {
                     let (rows, bytes, _) = size(s, x);
-                    let how = match &x.fragmentation {
+                    let fragmentation = match &x.fragmentation {
                         Fragmentation::None => "none".into(),
                         Fragmentation::Derived { parent, .. } => {
                             format!("as {}", s.catalog.tables.get(parent).map_or("?", |p| p.name.as_str()))
@@ -43,7 +43,7 @@ pub(super) fn tables() -> Vec<Definition> {
                     vec![
                         o(x.id.0),
                         t(&x.name),
-                        t(how),
+                        t(fragmentation),
                         Value::Int8(x.fragments.len() as i64),
                         t(def::replication(s.catalog, x).name()),
                         Value::Int8(rows),
@@ -57,7 +57,7 @@ pub(super) fn tables() -> Vec<Definition> {
             let mut rows = vec![];
             for x in s.catalog.tables.values() {
                 for f in &x.fragments {
-                    for id in f.copies() {
+                    for id in f.all_replicas() {
                         let site = s.catalog.sites.get(&id).map(|site| site.name.clone());
                         let state = match () {
                             () if f.replicas.contains(&id) && f.lost => "lost",
@@ -78,10 +78,11 @@ pub(super) fn tables() -> Vec<Definition> {
         table("replica_uses", "fragment_id:o site:t reads:l writes:l", |s| {
             let fragments = s.catalog.tables.values().flat_map(|x| &x.fragments);
             let row = |(fragment, site)| {
-                let [reads, writes] = s.session.map(|session| session.uses_of(fragment, site)).unwrap_or_default();
+                let [reads, writes] =
+                    s.session.map(|session| session.replica_usage(fragment, site)).unwrap_or_default();
                 vec![o(fragment.0), t(s.catalog.site_name(site)), number(reads), number(writes)]
             };
-            fragments.flat_map(|f| f.copies().map(|site| (f.id, site))).map(row).collect()
+            fragments.flat_map(|f| f.all_replicas().map(|site| (f.id, site))).map(row).collect()
         }),
         table("indexes", "table_name:t name:t columns:T is_unique:b", |s| {
             let mut rows = vec![];
@@ -103,7 +104,7 @@ pub(super) fn tables() -> Vec<Definition> {
                     let definition = &endpoint.definition;
                     let parameters: BTreeSet<_> =
                         definition.statements.iter().flat_map(|one| &one.parameters).collect();
-                    let requests = s.session.map(|session| session.requests_to(endpoint.id)).unwrap_or_default();
+                    let requests = s.session.map(|session| session.endpoint_stats(endpoint.id)).unwrap_or_default();
                     vec![
                         o(endpoint.id.0),
                         t(definition.method.name()),

@@ -4,12 +4,12 @@ use super::bounds;
 use super::table::Source;
 use crate::pg::functions::definitions::{self as def, Constraint, quote_ident};
 use atoll_model::{
-    Catalog, Column, EVENT_AT, EVENT_ID, Fragmentation, Generated, Materialized, OnReplicaDown, ReadBalance, SiteId,
-    Table, Topic,
+    Catalog, Column, EVENT_AT, EVENT_ID, Fragmentation, Generated, MaterializedView, OnReplicaDown, ReadBalance,
+    SiteId, Table, Topic,
 };
 
 /// Returns CREATE TOPIC and the statements for the topic's declared fragments.
-pub(super) fn of_topic(source: &Source<'_>, table: &Table, topic: &Topic) -> String {
+pub(super) fn topic_ddl(source: &Source<'_>, table: &Table, topic: &Topic) -> String {
     let catalog = source.catalog;
     let own = table.columns.iter().filter(|c| !c.hidden && c.name != EVENT_ID && c.name != EVENT_AT);
     let mut items: Vec<String> = own.map(column).collect();
@@ -39,7 +39,7 @@ pub(super) fn of_topic(source: &Source<'_>, table: &Table, topic: &Topic) -> Str
 }
 
 /// Returns CREATE MATERIALIZED VIEW and the statements for the view's declared fragments.
-pub(super) fn of_materialized(source: &Source<'_>, table: &Table, view: &Materialized) -> String {
+pub(super) fn materialized_view_ddl(source: &Source<'_>, table: &Table, view: &MaterializedView) -> String {
     let catalog = source.catalog;
     let name = quote_ident(&table.name);
     let columns: Vec<String> = table.columns.iter().filter(|c| !c.hidden).map(|c| quote_ident(&c.name)).collect();

@@ -1,6 +1,6 @@
 //! Views of replica groups and their members, as reported by the group drivers.
 
-use super::table::{Asking, Definition, asked, maybe, t, texts, time};
+use super::table::{AsyncSource, Definition, async_table, maybe, t, texts, time};
 use crate::rows::number;
 use atoll_model::{Row, Value};
 use atoll_ports::group::{GroupInfo, MemberInfo};
@@ -8,18 +8,18 @@ use futures::FutureExt as _;
 
 pub(super) fn tables() -> Vec<Definition> {
     vec![
-        asked(
+        async_table(
             "groups",
             "name:t members:T leader:t leader_since:z elections:l quorum:t commit_quorum:l seal_quorum:l election:t epoch:l committed:l \
              in_doubt:l problem:t",
-            |Asking { cluster, .. }| {
+            |AsyncSource { cluster, .. }| {
                 async move { cluster.views().groups().await.into_iter().map(group).collect() }.boxed()
             },
         ),
-        asked(
+        async_table(
             "group_members",
             "group_name:t member:t role:t stored:l applied:l lag:l latency_us:l uptime_s:l crashes:l problem:t stuck:b",
-            |Asking { cluster, .. }| {
+            |AsyncSource { cluster, .. }| {
                 let members = |GroupInfo { name, members, .. }| members.into_iter().map(move |x| member(&name, x));
                 async move { cluster.views().groups().await.into_iter().flat_map(members).collect() }.boxed()
             },

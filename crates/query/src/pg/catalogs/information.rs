@@ -26,7 +26,7 @@ pub(super) fn tables() -> Vec<Definition> {
                 let tables = s.catalog.tables.values().filter(|x| !s.catalog.materialized.contains_key(&x.id));
                 let mut rows: Vec<Row> = tables.map(|x| row(&x.name, "BASE TABLE", "YES")).collect();
                 rows.extend(s.catalog.views.values().map(|v| row(&v.name, "VIEW", "NO")));
-                rows.extend(super::own().iter().map(|view| in_own_schema(row(view.name, "VIEW", "NO"))));
+                rows.extend(super::atoll_views().iter().map(|view| in_atoll_schema(row(view.name, "VIEW", "NO"))));
                 rows
             },
         ),
@@ -47,7 +47,7 @@ pub(super) fn tables() -> Vec<Definition> {
                         def::Constraint::Foreign(key) => key.deferral,
                         _ => Deferral::Never,
                     };
-                    let whether = |yes: bool| t(if yes { "YES" } else { "NO" });
+                    let yes_or_no = |yes: bool| t(if yes { "YES" } else { "NO" });
                     vec![vec![
                         t("atoll"),
                         t("public"),
@@ -56,8 +56,8 @@ pub(super) fn tables() -> Vec<Definition> {
                         t("public"),
                         t(&x.name),
                         t(kind),
-                        whether(deferral != Deferral::Never),
-                        whether(deferral == Deferral::Deferred),
+                        yes_or_no(deferral != Deferral::Never),
+                        yes_or_no(deferral == Deferral::Deferred),
                         t("YES"),
                         Value::Null,
                     ]]
@@ -271,16 +271,16 @@ fn columns(s: &Source<'_>) -> Vec<Row> {
             rows.push(column(&v.name, at, name, ty, None, false, false, false));
         }
     }
-    for view in super::own() {
+    for view in super::atoll_views() {
         for (at, (name, ty)) in (1..).zip(&view.columns) {
-            rows.push(in_own_schema(column(view.name, at, name, ty, None, false, false, false)));
+            rows.push(in_atoll_schema(column(view.name, at, name, ty, None, false, false, false)));
         }
     }
     rows
 }
 
 /// Sets the schema column of a row to `atoll`. The row must start with the catalog and schema columns.
-fn in_own_schema(mut row: Row) -> Row {
+fn in_atoll_schema(mut row: Row) -> Row {
     row[1] = t("atoll");
     row
 }

@@ -1,10 +1,10 @@
 //! Views of leaderless tables: options, replica progress, tombstones, and updates lost in conflicts.
 
-use super::table::{Asking, Definition, asked, b, maybe, t, table, texts, time};
+use super::table::{AsyncSource, Definition, async_table, b, maybe, t, table, texts, time};
 use crate::rows::number;
-use atoll_model::leaderless::{Clock, Role};
+use atoll_model::leaderless::{Clock, ReplicaRole};
 use atoll_model::{Catalog, FragmentId, Row, Table, Topology, Value, text};
-use atoll_ports::leaderless::{CopyInfo, LostUpdate};
+use atoll_ports::leaderless::{LeaderlessReplicaInfo, LostUpdate};
 use futures::FutureExt as _;
 
 pub(super) fn tables() -> Vec<Definition> {
@@ -14,17 +14,24 @@ pub(super) fn tables() -> Vec<Definition> {
             "table_name:t write_quorum:l read_quorum:l sloppy_quorum:b conflict:t topology:t",
             |s| s.catalog.tables.values().filter_map(|x| options(s.catalog, x)).collect(),
         ),
-        asked(
+        async_table(
             "leaderless_copies",
             "table_name:t fragment:t site:t role:t reachable:b in_sync:b clock:j received_rows:l received_bytes:l",
-            |Asking { cluster, .. }| {
-                async move { each(&cluster.catalog(), &cluster.views().leaderless_copies().await, copy) }.boxed()
+            |AsyncSource { cluster, .. }| {
+                async move {
+                    replica_rows(&cluster.catalog(), &cluster.views().leaderless_replicas().await, replica_columns)
+                }
+                .boxed()
             },
         ),
-        asked("tombstones", "table_name:t fragment:t site:t tombstones:l waits_for:T", |Asking { cluster, .. }| {
-            async move { each(&cluster.catalog(), &cluster.views().leaderless_copies().await, tombstones) }.boxed()
-        }),
-        asked(
+        async_table(
+            "tombstones",
+            "table_name:t fragment:t site:t tombstones:l waits_for:T",
+            |AsyncSource { cluster, .. }| {
+                async move { replica_rows(&cluster.catalog(), &cluster.views().leaderless_replicas().await, tombstones) }.boxed()
+            },
+        ),
+        async_table(
             "lost_updates",
             "table_name:t key:j operation:t lost:j kept:j site:t written_at:z noticed_at:z",
             |asking| lost_updates(asking).boxed(),
@@ -49,7 +56,11 @@ fn options(catalog: &Catalog, table: &Table) -> Option<Row> {
 
 /// Returns one row per replica: its table, fragment and site, followed by the columns from `rest`. `rest` also receives
 /// all replicas of the fragment.
-fn each(catalog: &Catalog, all: &[CopyInfo], rest: fn(&Catalog, &CopyInfo, &[CopyInfo]) -> Row) -> Vec<Row> {
+fn replica_rows(
+    catalog: &Catalog,
+    all: &[LeaderlessReplicaInfo],
+    rest: fn(&Catalog, &LeaderlessReplicaInfo, &[LeaderlessReplicaInfo]) -> Row,
+) -> Vec<Row> {
     let mut rows = vec![];
     for copies in all.chunk_by(|a, b| a.fragment == b.fragment) {
         let Some((table, at)) = catalog.fragment_by_id(copies[0].fragment) else { continue };
@@ -61,13 +72,13 @@ fn each(catalog: &Catalog, all: &[CopyInfo], rest: fn(&Catalog, &CopyInfo, &[Cop
     rows
 }
 
-fn copy(catalog: &Catalog, copy: &CopyInfo, all: &[CopyInfo]) -> Row {
+fn replica_columns(catalog: &Catalog, copy: &LeaderlessReplicaInfo, all: &[LeaderlessReplicaInfo]) -> Row {
     let serves = |fragment: FragmentId| {
         catalog.fragment_by_id(fragment).is_some_and(|(table, at)| table.fragments[at].replicas.contains(&copy.site))
     };
     let role = match copy.standing.role {
-        Role::StandIn => "stand-in",
-        Role::Untouched | Role::Whole if serves(copy.fragment) => "natural",
+        ReplicaRole::StandIn => "stand-in",
+        ReplicaRole::Untouched | ReplicaRole::Whole if serves(copy.fragment) => "natural",
         _ => "joining",
     };
     let mut reached = all.iter().filter(|other| other.counts.is_some());
@@ -85,17 +96,17 @@ fn copy(catalog: &Catalog, copy: &CopyInfo, all: &[CopyInfo]) -> Row {
     ]
 }
 
-fn tombstones(catalog: &Catalog, copy: &CopyInfo, all: &[CopyInfo]) -> Row {
+fn tombstones(catalog: &Catalog, copy: &LeaderlessReplicaInfo, all: &[LeaderlessReplicaInfo]) -> Row {
     let count = copy.counts.map(|counts| counts.tombstones);
-    let lacks = |other: &&CopyInfo| {
+    let lacks = |other: &&LeaderlessReplicaInfo| {
         let is_behind = other.counts.is_none() || !other.standing.clock.covers(&copy.standing.clock);
-        count != Some(0) && other.site != copy.site && other.standing.role != Role::StandIn && is_behind
+        count != Some(0) && other.site != copy.site && other.standing.role != ReplicaRole::StandIn && is_behind
     };
     vec![count.map_or(Value::Null, number), texts(all.iter().filter(lacks).map(|other| catalog.site_name(other.site)))]
 }
 
 /// Returns the lost updates. They contain row values, so only tables that the session may read are included.
-async fn lost_updates(Asking { cluster, session, .. }: Asking) -> Vec<Row> {
+async fn lost_updates(AsyncSource { cluster, session, .. }: AsyncSource) -> Vec<Row> {
     let (catalog, mut rows) = (cluster.catalog(), vec![]);
     let micros = |time: u64| i64::try_from(time).ok();
     for table in catalog.tables.values().filter(|table| table.leaderless().is_some()) {

@@ -6,7 +6,7 @@
 
 use super::bounds;
 use super::table::{Definition, Source, t, table as define};
-use atoll_model::{FragmentBounds, Fragmentation, Row, Securable, Splitting, Table};
+use atoll_model::{FragmentBounds, Fragmentation, RepartitionState, Row, Securable, Table};
 
 pub(super) fn table() -> Definition {
     define("maps", "table_name:t map:t", |s| {
@@ -23,7 +23,7 @@ fn current_user<'a>(s: &'a Source<'_>) -> Option<&'a str> {
 
 fn row(source: &Source<'_>, table: &Table) -> Option<Row> {
     // Drivers do not need `splitting`, and it would expose the bounds of past and ongoing splits.
-    let splitting = Splitting::default();
+    let splitting = RepartitionState::default();
     let mut bare = Table { indexes: vec![], checks: vec![], foreign_keys: vec![], splitting, ..table.clone() };
     if table.fragments.iter().any(|fragment| bounds::are_hidden(source, table, &fragment.bounds)) {
         bare.fragmentation = Fragmentation::None;

@@ -33,12 +33,12 @@ use std::sync::Arc;
 /// Returns the system schemas for a catalog.
 pub fn schemas(catalog: &Arc<Catalog>, cluster: &Arc<dyn Cluster>) -> Vec<(&'static str, Arc<dyn SchemaProvider>)> {
     // Hide internal tables from the listings of user tables.
-    let is_kept = |table: &Table| table.name.starts_with(SYSTEM_SCHEMA);
-    let users = match catalog.tables.values().any(|table| is_kept(table)) {
+    let is_internal = |table: &Table| table.name.starts_with(SYSTEM_SCHEMA);
+    let users = match catalog.tables.values().any(|table| is_internal(table)) {
         false => catalog.clone(),
         true => {
             let mut users = (**catalog).clone();
-            users.tables.retain(|_, table| !is_kept(table));
+            users.tables.retain(|_, table| !is_internal(table));
             Arc::new(users)
         }
     };
@@ -52,13 +52,14 @@ pub fn schemas(catalog: &Arc<Catalog>, cluster: &Arc<dyn Cluster>) -> Vec<(&'sta
     postgres.extend(activity::tables());
     let mut standard = information::tables();
     standard.extend(roles::information());
-    let own = Arc::new(SystemSchema::new(own(), catalog.clone(), cluster.clone()).with_kept(catalog));
+    let own =
+        Arc::new(SystemSchema::new(atoll_views(), catalog.clone(), cluster.clone()).with_internal_tables(catalog));
     vec![("pg_catalog", make(postgres)), ("information_schema", make(standard)), ("atoll", own)]
 }
 
 /// Returns the views of the schema `atoll`.
-fn own() -> Vec<Definition> {
-    [atoll::tables(), topics::tables(), activity::own()].concat()
+fn atoll_views() -> Vec<Definition> {
+    [atoll::tables(), topics::tables(), activity::atoll_views()].concat()
 }
 
 /// Returns true if a scan reads a system table.
@@ -67,7 +68,7 @@ pub(crate) fn is_system(scan: &TableScan) -> bool {
 }
 
 /// System tables with well-known OIDs.
-const SYSTEM: [(&str, i64); 20] = [
+const SYSTEM_TABLE_OIDS: [(&str, i64); 20] = [
     ("pg_class", 1259),
     ("pg_type", 1247),
     ("pg_attribute", 1249),
@@ -92,10 +93,10 @@ const SYSTEM: [(&str, i64); 20] = [
 
 /// Returns PostgreSQL's OID for a system table.
 pub fn system_oid(name: &str) -> Option<i64> {
-    SYSTEM.iter().find(|(n, _)| *n == name).map(|(_, oid)| *oid)
+    SYSTEM_TABLE_OIDS.iter().find(|(n, _)| *n == name).map(|(_, oid)| *oid)
 }
 
 /// Returns the name of the system table with this OID.
 pub fn system_name(oid: i64) -> Option<&'static str> {
-    SYSTEM.iter().find(|(_, o)| *o == oid).map(|(name, _)| *name)
+    SYSTEM_TABLE_OIDS.iter().find(|(_, o)| *o == oid).map(|(name, _)| *name)
 }

@@ -1,15 +1,15 @@
 //! `atoll.moves`: replica backfills, for fragment moves and for sites that were down.
 
-use super::table::{Asking, Definition, asked, maybe, t, time};
+use super::table::{AsyncSource, Definition, async_table, maybe, t, time};
 use crate::rows::number;
 use atoll_ports::cluster::MoveInfo;
 use futures::FutureExt as _;
 
 pub(super) fn table() -> Definition {
-    asked(
+    async_table(
         "moves",
         "table_name:t fragment:t source:t target:t state:t rows_done:l rows_estimated:l rows_written:l started_at:z last_error:t",
-        |Asking { cluster, .. }| {
+        |AsyncSource { cluster, .. }| {
             let row = |x: MoveInfo| {
                 vec![
                     t(x.table),

@@ -207,7 +207,7 @@ fn classes(s: &Source<'_>) -> Vec<Row> {
     let plain = |of: RelationId, oid: i64, name: &str, kind, natts| Class {
         owner: def::role_oid(s.catalog, s.catalog.owner_of(of)),
         // Indexes have no access control list.
-        access: match show::list(s.catalog, Securable::Relation(of)) {
+        access: match show::format_acl(s.catalog, Securable::Relation(of)) {
             Some(list) if kind != "i" => texts(list),
             _ => Value::Null,
         },

@@ -83,13 +83,13 @@ fn grants(s: &Source<'_>, public: bool) -> Vec<Row> {
     let mut rows = vec![];
     for (id, name) in tables.chain(s.catalog.views.values().map(|v| (v.id, &v.name))) {
         let owner = s.catalog.owner_of(id);
-        for entry in s.catalog.list_of(Securable::Relation(id)) {
+        for entry in s.catalog.effective_acl(Securable::Relation(id)) {
             if entry.grantee.is_none() && !public {
                 continue;
             }
             // The owner can grant every privilege.
-            let owners = entry.grantee.as_deref() == Some(owner);
-            for (privilege, _, word) in entry.privileges.each() {
+            let is_owner = entry.grantee.as_deref() == Some(owner);
+            for (privilege, _, word) in entry.privileges.iter() {
                 let yes = |yes: bool| t(if yes { "YES" } else { "NO" });
                 rows.push(vec![
                     t(&entry.grantor),
@@ -98,7 +98,7 @@ fn grants(s: &Source<'_>, public: bool) -> Vec<Row> {
                     t("public"),
                     t(name),
                     t(word),
-                    yes(owners || entry.grantable.contain(privilege)),
+                    yes(is_owner || entry.grantable.contains(privilege)),
                     yes(privilege == Privileges::SELECT),
                 ]);
             }

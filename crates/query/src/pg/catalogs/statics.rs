@@ -13,7 +13,7 @@ const TYPE: &str = "oid:o typname:t typnamespace:o typowner:o typlen:s typbyval:
     typdefault:t typacl:T";
 
 pub(super) fn tables() -> Vec<Definition> {
-    let mut made = vec![
+    let mut definitions = vec![
         table("pg_namespace", "oid:o nspname:t nspowner:o nspacl:T", |s| {
             [
                 ("pg_catalog", def::PG_CATALOG),
@@ -23,7 +23,7 @@ pub(super) fn tables() -> Vec<Definition> {
             ]
             .into_iter()
             .map(|(name, oid)| {
-                let list = show::list(s.catalog, Securable::Schema).filter(|_| oid == def::PUBLIC);
+                let list = show::format_acl(s.catalog, Securable::Schema).filter(|_| oid == def::PUBLIC);
                 vec![o(oid), t(name), o(def::OWNER), list.map_or(Value::Null, texts)]
             })
             .collect()
@@ -90,17 +90,17 @@ pub(super) fn tables() -> Vec<Definition> {
                 .collect()
         }),
     ];
-    made.push(table(
+    definitions.push(table(
         "pg_prepared_statements",
         "name:t statement:t prepare_time:z parameter_types:T from_sql:b generic_plans:l custom_plans:l",
         |s| s.session.map(|session| session.prepared_statements()).unwrap_or_default(),
     ));
-    made.push(table(
+    definitions.push(table(
         "pg_cursors",
         "name:t statement:t is_holdable:b is_binary:b is_scrollable:b creation_time:z",
         |s| s.session.map(|session| session.cursors()).unwrap_or_default(),
     ));
-    made.push(table(
+    definitions.push(table(
         "pg_settings",
         "name:t setting:t unit:t category:t short_desc:t extra_desc:t context:t vartype:t source:t min_val:t max_val:t enumvals:T \
          boot_val:t reset_val:t sourcefile:t sourceline:i pending_restart:b",
@@ -130,14 +130,14 @@ pub(super) fn tables() -> Vec<Definition> {
                 .collect()
         },
     ));
-    made.push(table("atoll_keywords", "word:t catcode:t barelabel:b catdesc:t baredesc:t", |_| {
+    definitions.push(table("atoll_keywords", "word:t catcode:t barelabel:b catdesc:t baredesc:t", |_| {
         def::RESERVED
             .iter()
             .map(|word| vec![t(*word), t("R"), b(true), t("reserved"), t("can be bare label")])
             .collect()
     }));
-    made.extend(NONE.iter().map(|(name, columns)| empty(name, columns)));
-    made
+    definitions.extend(EMPTY_CATALOGS.iter().map(|(name, columns)| empty(name, columns)));
+    definitions
 }
 
 fn types() -> Vec<Row> {
@@ -220,7 +220,7 @@ fn types() -> Vec<Row> {
 }
 
 /// Catalogs that are always empty, because Atoll has no such objects.
-const NONE: &[(&str, &str)] = &[
+const EMPTY_CATALOGS: &[(&str, &str)] = &[
     (
         "pg_proc",
         "oid:o proname:t pronamespace:o proowner:o prolang:o procost:f prorows:f provariadic:o prokind:t prosecdef:b \

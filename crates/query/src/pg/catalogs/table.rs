@@ -39,7 +39,7 @@ pub struct Source<'a> {
 }
 
 /// The inputs for a system table whose rows need remote calls.
-pub struct Asking {
+pub struct AsyncSource {
     /// The cluster.
     pub cluster: Arc<dyn Cluster>,
     /// The current session, if any.
@@ -50,11 +50,11 @@ pub struct Asking {
 
 /// The function that generates a system table's rows.
 #[derive(Clone, Copy)]
-enum Rows {
+enum RowGenerator {
     /// Uses only local state.
-    Known(fn(&Source<'_>) -> Vec<Row>),
+    Local(fn(&Source<'_>) -> Vec<Row>),
     /// Queries sites or other nodes.
-    Asked(fn(Asking) -> BoxFuture<'static, Vec<Row>>),
+    Remote(fn(AsyncSource) -> BoxFuture<'static, Vec<Row>>),
 }
 
 /// The definition of a system table.
@@ -67,7 +67,7 @@ pub struct Definition {
     vectors: Vec<usize>,
     /// Positions of the `oid` columns.
     oids: Vec<usize>,
-    rows: Rows,
+    rows: RowGenerator,
     views: bool,
     /// Position of the first of the trailing columns that need fragment loads.
     loads: Option<usize>,
@@ -90,19 +90,19 @@ impl Definition {
 /// Defines a table. Columns are written as `name:type` with a one-letter type: o oid, t text, i int4, s int2, l int8, b
 /// boolean, f real, d double, z timestamptz, j jsonb, v int2vector, w oidvector. Upper case denotes an array.
 pub fn table(name: &'static str, columns: &'static str, rows: fn(&Source<'_>) -> Vec<Row>) -> Definition {
-    define(name, columns, Rows::Known(rows))
+    define(name, columns, RowGenerator::Local(rows))
 }
 
 /// Like [`table`], for rows that are fetched from sites or other nodes.
-pub fn asked(
+pub fn async_table(
     name: &'static str,
     columns: &'static str,
-    rows: fn(Asking) -> BoxFuture<'static, Vec<Row>>,
+    rows: fn(AsyncSource) -> BoxFuture<'static, Vec<Row>>,
 ) -> Definition {
-    define(name, columns, Rows::Asked(rows))
+    define(name, columns, RowGenerator::Remote(rows))
 }
 
-fn define(name: &'static str, columns: &'static str, rows: Rows) -> Definition {
+fn define(name: &'static str, columns: &'static str, rows: RowGenerator) -> Definition {
     let (mut vectors, mut oids) = (vec![], vec![]);
     let columns = columns
         .split_whitespace()
@@ -173,17 +173,17 @@ pub fn texts(texts: impl IntoIterator<Item = String>) -> Value {
 pub struct SystemSchema {
     tables: BTreeMap<&'static str, Arc<SystemTable>>,
     /// The catalog in which to look up internal stored tables, if this schema exposes them.
-    kept: Option<Arc<Catalog>>,
+    internal: Option<Arc<Catalog>>,
 }
 
 impl SystemSchema {
     /// Also exposes the internal stored tables of `catalog`.
-    pub(super) fn with_kept(self, catalog: &Arc<Catalog>) -> Self {
-        SystemSchema { kept: Some(catalog.clone()), ..self }
+    pub(super) fn with_internal_tables(self, catalog: &Arc<Catalog>) -> Self {
+        SystemSchema { internal: Some(catalog.clone()), ..self }
     }
 
-    fn kept(&self, name: &str) -> Option<&Arc<Table>> {
-        self.kept.as_ref()?.table(&format!("{SYSTEM_SCHEMA}{name}"))
+    fn internal(&self, name: &str) -> Option<&Arc<Table>> {
+        self.internal.as_ref()?.table(&format!("{SYSTEM_SCHEMA}{name}"))
     }
 
     pub(super) fn new(definitions: Vec<Definition>, catalog: Arc<Catalog>, cluster: Arc<dyn Cluster>) -> Self {
@@ -202,7 +202,7 @@ impl SystemSchema {
                 (name, Arc::new(SystemTable { definition, schema, catalog: catalog.clone(), cluster: cluster.clone() }))
             })
             .collect();
-        SystemSchema { tables, kept: None }
+        SystemSchema { tables, internal: None }
     }
 }
 
@@ -219,12 +219,13 @@ impl SchemaProvider for SystemSchema {
     }
 
     async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>, DataFusionError> {
-        let kept = || Some(Arc::new(AtollTable::new(self.kept(name)?.clone(), None, false)) as Arc<dyn TableProvider>);
-        Ok(self.tables.get(name).map(|t| t.clone() as Arc<dyn TableProvider>).or_else(kept))
+        let internal =
+            || Some(Arc::new(AtollTable::new(self.internal(name)?.clone(), None, false)) as Arc<dyn TableProvider>);
+        Ok(self.tables.get(name).map(|t| t.clone() as Arc<dyn TableProvider>).or_else(internal))
     }
 
     fn table_exist(&self, name: &str) -> bool {
-        self.tables.contains_key(name) || self.kept(name).is_some()
+        self.tables.contains_key(name) || self.internal(name).is_some()
     }
 }
 
@@ -262,8 +263,8 @@ impl SystemTable {
                 continue;
             };
             let schema = table.schema();
-            let known = schema.fields().iter().filter_map(|f| Some((f.name().clone(), SqlType::of_field(f)?)));
-            columns.insert(view.id, known.collect());
+            let typed = schema.fields().iter().filter_map(|f| Some((f.name().clone(), SqlType::of_field(f)?)));
+            columns.insert(view.id, typed.collect());
         }
         Ok(columns)
     }
@@ -295,12 +296,12 @@ impl TableProvider for SystemTable {
             None => BTreeMap::new(),
         };
         let rows = match self.definition.rows {
-            Rows::Known(rows) => {
+            RowGenerator::Local(rows) => {
                 rows(&Source { catalog: &self.catalog, cluster: &self.cluster, views, loads, settings, session: hooks })
             }
-            Rows::Asked(rows) => {
+            RowGenerator::Remote(rows) => {
                 let functions = session.scalar_functions().clone();
-                rows(Asking { cluster: self.cluster.clone(), session: hooks.cloned(), functions }).await
+                rows(AsyncSource { cluster: self.cluster.clone(), session: hooks.cloned(), functions }).await
             }
         };
         let types: Vec<SqlType> = self.definition.columns.iter().map(|(_, t)| t.clone()).collect();

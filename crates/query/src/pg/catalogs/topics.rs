@@ -2,7 +2,7 @@
 
 use super::creation;
 use super::relations::size;
-use super::table::{Asking, Definition, asked, maybe, o, t, table, time};
+use super::table::{AsyncSource, Definition, async_table, maybe, o, t, table, time};
 use crate::clock;
 use crate::jobs::batch_plan::BatchPlan;
 use crate::jobs::offsets;
@@ -27,12 +27,22 @@ pub(super) fn tables() -> Vec<Definition> {
                         let (events, bytes, _) = size(s, table);
                         let retention = topic.retention.map_or(Value::Null, rows::number);
                         let owner = t(s.catalog.owner_of(table.id));
-                        let [events, bytes, broker, there] = match &topic.broker {
+                        let [events, bytes, broker, broker_name] = match &topic.broker {
                             Some(at) => [Value::Null, Value::Null, t(&at.site), t(&at.name)],
                             None => [Value::Int8(events), Value::Int8(bytes), Value::Null, Value::Null],
                         };
-                        let definition = t(creation::of_topic(s, table, topic));
-                        vec![o(table.id.0), t(&table.name), owner, events, bytes, retention, broker, there, definition]
+                        let definition = t(creation::topic_ddl(s, table, topic));
+                        vec![
+                            o(table.id.0),
+                            t(&table.name),
+                            owner,
+                            events,
+                            bytes,
+                            retention,
+                            broker,
+                            broker_name,
+                            definition,
+                        ]
                     })
                     .collect()
             },
@@ -52,23 +62,23 @@ pub(super) fn tables() -> Vec<Definition> {
                             Value::Int8(size(s, table).0),
                             view.refresh.map_or(Value::Null, rows::number),
                             time(view.as_of),
-                            maybe(s.session.and_then(|session| session.trouble_of(table.id))),
-                            t(creation::of_materialized(s, table, view)),
+                            maybe(s.session.and_then(|session| session.job_error(table.id))),
+                            t(creation::materialized_view_ddl(s, table, view)),
                         ]
                     })
                     .collect()
             },
         ),
-        asked(
+        async_table(
             "consumers",
             "consumer_id:o name:t topic:t owner:t waiting:l lag_seconds:d rejected:l last_error:t definition:t \
              batched:b",
-            |asking| {
+            |context| {
                 async move {
-                    let catalog = asking.cluster.catalog();
+                    let catalog = context.cluster.catalog();
                     let mut all = vec![];
                     for consumer in catalog.consumers.values() {
-                        all.push(row(&asking, &catalog, consumer).await);
+                        all.push(row(&context, &catalog, consumer).await);
                     }
                     all
                 }
@@ -78,10 +88,10 @@ pub(super) fn tables() -> Vec<Definition> {
     ]
 }
 
-async fn row(asking: &Asking, catalog: &Catalog, consumer: &Consumer) -> Row {
-    let cluster = &asking.cluster;
-    let (waiting, lag) = match catalog.at_broker(consumer.topic) {
-        None => match events_of(cluster, catalog, consumer.waiting).await {
+async fn row(context: &AsyncSource, catalog: &Catalog, consumer: &Consumer) -> Row {
+    let cluster = &context.cluster;
+    let (waiting, lag) = match catalog.broker_topic(consumer.topic) {
+        None => match count_events(cluster, catalog, consumer.waiting).await {
             Some((count, Some(first))) => (rows::number(count), uuids::time_of(&first).map(clock::seconds_since)),
             Some((_, None)) => (Value::Int8(0), Some(0.0)),
             None => (Value::Null, None),
@@ -91,7 +101,7 @@ async fn row(asking: &Asking, catalog: &Catalog, consumer: &Consumer) -> Row {
             None => (Value::Null, None),
         },
     };
-    let rejected = events_of(cluster, catalog, consumer.rejected).await;
+    let rejected = count_events(cluster, catalog, consumer.rejected).await;
     let definition = &consumer.definition;
     vec![
         o(consumer.id.0),
@@ -101,9 +111,9 @@ async fn row(asking: &Asking, catalog: &Catalog, consumer: &Consumer) -> Row {
         waiting,
         lag.map_or(Value::Null, Value::Float8),
         rejected.map_or(Value::Null, |(count, _)| rows::number(count)),
-        maybe(asking.session.as_ref().and_then(|session| session.trouble_of(consumer.waiting))),
-        t(shown(definition)),
-        Value::Bool(BatchPlan::of(catalog, &asking.functions, consumer).is_some()),
+        maybe(context.session.as_ref().and_then(|session| session.job_error(consumer.waiting))),
+        t(consumer_ddl(definition)),
+        Value::Bool(BatchPlan::of(catalog, &context.functions, consumer).is_some()),
     ]
 }
 
@@ -116,10 +126,14 @@ async fn backlog(cluster: &Arc<dyn Cluster>, consumer: &Consumer) -> Option<(u64
 }
 
 /// Maximum number of events counted per fragment. Larger counts are estimated, and can be far off right after a crash.
-const COUNTED: u16 = 1000;
+const MAX_COUNTED_EVENTS: u16 = 1000;
 
 /// Returns the number of events in a table and their smallest ID, or `None` if a site is unavailable.
-async fn events_of(cluster: &Arc<dyn Cluster>, catalog: &Catalog, table: RelationId) -> Option<(u64, Option<String>)> {
+async fn count_events(
+    cluster: &Arc<dyn Cluster>,
+    catalog: &Catalog,
+    table: RelationId,
+) -> Option<(u64, Option<String>)> {
     let table = catalog.tables.get(&table)?;
     let txn = cluster.begin(BranchOptions { read_only: true, ..BranchOptions::default() });
     txn.begin_statement().await.ok()?;
@@ -132,8 +146,8 @@ async fn events_of(cluster: &Arc<dyn Cluster>, catalog: &Catalog, table: Relatio
             index: None,
             range: KeyRange::ALL,
             reverse: false,
-            limit: Some(COUNTED.into()),
-            batch_size: COUNTED.into(),
+            limit: Some(MAX_COUNTED_EVENTS.into()),
+            batch_size: MAX_COUNTED_EVENTS.into(),
         };
         let mut seen = 0;
         let (_, mut rows) = txn.scan(&FragmentRef { table: table.clone(), at }, request).ok()?;
@@ -150,7 +164,7 @@ async fn events_of(cluster: &Arc<dyn Cluster>, catalog: &Catalog, table: Relatio
                 }
             }
         }
-        count += if seen < u64::from(COUNTED) {
+        count += if seen < u64::from(MAX_COUNTED_EVENTS) {
             seen
         } else {
             seen.max(cluster.sites().statistics(table, fragment.id).rows)
@@ -160,7 +174,7 @@ async fn events_of(cluster: &Arc<dyn Cluster>, catalog: &Catalog, table: Relatio
 }
 
 /// Returns the CREATE CONSUMER statement for a consumer.
-fn shown(definition: &ConsumerDefinition) -> String {
+fn consumer_ddl(definition: &ConsumerDefinition) -> String {
     let (name, topic, body) = (quote_ident(&definition.name), quote_ident(&definition.topic), &definition.body);
     if definition.statements.len() > 1 {
         let quote = if body.contains("$$") { "$consumer$" } else { "$$" };

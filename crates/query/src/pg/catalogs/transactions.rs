@@ -1,15 +1,15 @@
 //! Views of transactions: active ones, branches prepared at sites, and the outcomes of recent ones.
 
-use super::table::{Asking, Definition, asked, b, maybe, t, texts, time};
+use super::table::{AsyncSource, Definition, async_table, b, maybe, t, texts, time};
 use atoll_model::Value;
 use futures::FutureExt as _;
 
 pub(super) fn tables() -> Vec<Definition> {
     vec![
-        asked(
+        async_table(
             "transactions",
             "transaction_id:l transaction_name:t state:t participants:T pending:T began:z age_ms:l isolation:t has_writes:b",
-            |Asking { cluster, .. }| {
+            |AsyncSource { cluster, .. }| {
                 let row = |x: atoll_ports::cluster::TransactionInfo| {
                     vec![
                         x.id.and_then(|id| i64::try_from(id).ok()).map_or(Value::Null, Value::Int8),
@@ -26,10 +26,10 @@ pub(super) fn tables() -> Vec<Definition> {
                 async move { cluster.views().transactions().await.into_iter().map(row).collect() }.boxed()
             },
         ),
-        asked(
+        async_table(
             "in_doubt",
             "site:t gid:t transaction_name:t prepared:z age_ms:l owner:t decision:t problem:t",
-            |Asking { cluster, .. }| {
+            |AsyncSource { cluster, .. }| {
                 let row = |x: &atoll_ports::cluster::InDoubt| {
                     let since = x.branch.as_ref().and_then(|branch| branch.since);
                     vec![
@@ -46,10 +46,10 @@ pub(super) fn tables() -> Vec<Definition> {
                 async move { cluster.views().in_doubt().await.iter().map(row).collect() }.boxed()
             },
         ),
-        asked(
+        async_table(
             "transactions_log",
             "transaction_name:t outcome:t participants:T created_at:z ended_at:z reason:t commit_timestamp:l",
-            |Asking { cluster, .. }| {
+            |AsyncSource { cluster, .. }| {
                 let row = |x: atoll_ports::cluster::EndedTransaction| {
                     vec![
                         t(x.name),

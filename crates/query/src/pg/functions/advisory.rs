@@ -109,16 +109,16 @@ impl Advisory {
     }
 
     fn call(&self, args: &[Value]) -> atoll_model::Result<Option<AdvisoryCall>> {
-        let whole = |value: &Value| match value {
+        let as_i64 = |value: &Value| match value {
             Value::Text(text) => parse_i64(text),
             value => value.as_i64().ok_or_else(|| self.undefined()),
         };
-        let half = |value: &Value| i32::try_from(whole(value)?).map_err(|_| self.undefined());
+        let as_i32 = |value: &Value| i32::try_from(as_i64(value)?).map_err(|_| self.undefined());
         let key = match args {
             [] => return Ok(Some(AdvisoryCall::UnlockAll)),
             args if args.iter().any(Value::is_null) => return Ok(None),
-            [one] => AdvisoryKey::One(whole(one)?),
-            [first, second, ..] => AdvisoryKey::Two(half(first)?, half(second)?),
+            [one] => AdvisoryKey::One(as_i64(one)?),
+            [first, second, ..] => AdvisoryKey::Two(as_i32(first)?, as_i32(second)?),
         };
         Ok(Some(match self.kind {
             Kind::Lock { scope, waits } => AdvisoryCall::Lock { key, shared: self.shared, scope, waits },
@@ -168,19 +168,19 @@ impl AsyncScalarUDFImpl for Advisory {
                 values(&column.to_array(args.number_rows)?, &ty).map_err(external)
             })
             .collect::<Result<_>>()?;
-        let mut answers: Vec<Option<bool>> = Vec::with_capacity(args.number_rows);
+        let mut results: Vec<Option<bool>> = Vec::with_capacity(args.number_rows);
         for row in 0..args.number_rows {
             let given: Vec<Value> = columns.iter().map(|column| column[row].clone()).collect();
-            answers.push(match self.call(&given).map_err(external)? {
+            results.push(match self.call(&given).map_err(external)? {
                 Some(call) => Some(session.advisory(call).await.map_err(external)?),
                 None => None,
             });
         }
-        let answers: ArrayRef = if self.is_void() {
-            Arc::new(answers.iter().map(|answer| answer.map(|_| "")).collect::<StringArray>())
+        let results: ArrayRef = if self.is_void() {
+            Arc::new(results.iter().map(|result| result.map(|_| "")).collect::<StringArray>())
         } else {
-            Arc::new(BooleanArray::from(answers))
+            Arc::new(BooleanArray::from(results))
         };
-        Ok(ColumnarValue::Array(answers))
+        Ok(ColumnarValue::Array(results))
     }
 }

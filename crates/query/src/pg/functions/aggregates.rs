@@ -177,7 +177,7 @@ impl AggregateUDFImpl for Retyped {
                 format!("function {} requires exactly one argument", self.inner.name()),
             ))));
         };
-        let least = AVERAGE_SCALE - ADDED_SCALE;
+        let min_scale = AVERAGE_SCALE - ADDED_SCALE;
         Ok(vec![match (ty, self.average) {
             (DataType::Null, true) => DataType::Float64,
             (DataType::Null, false) => DataType::Int32,
@@ -186,8 +186,8 @@ impl AggregateUDFImpl for Retyped {
                 DataType::Int32
             }
             (DataType::Int64 | DataType::UInt32 | DataType::UInt64, false) => DataType::Decimal128(38, 0),
-            (ty, true) if ty.is_integer() => DataType::Decimal128(38, least),
-            (DataType::Decimal128(_, s), true) => DataType::Decimal128(38, least.max(*s)),
+            (ty, true) if ty.is_integer() => DataType::Decimal128(38, min_scale),
+            (DataType::Decimal128(_, s), true) => DataType::Decimal128(38, min_scale.max(*s)),
             (DataType::Float16 | DataType::Float32 | DataType::Float64, _) => DataType::Float64,
             (DataType::Decimal128(..) | DataType::Decimal256(..), _) | (DataType::Interval(_), false) => ty.clone(),
             _ => return Err(self.undefined(ty)),

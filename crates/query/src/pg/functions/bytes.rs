@@ -6,11 +6,11 @@ use atoll_model::{Error, ErrorKind, Result, SqlType, Value, text::parse_bytea};
 pub(super) fn functions() -> Vec<Scalar> {
     vec![
         of_bytea("get_byte", 2, SqlType::Int4, |bytes, args| {
-            let at = place(bytes.len(), &args[1])?;
+            let at = checked_index(bytes.len(), &args[1])?;
             Ok(Value::Int4(bytes[at].into()))
         }),
         of_bytea("set_byte", 3, SqlType::Bytea, |mut bytes, args| {
-            let at = place(bytes.len(), &args[1])?;
+            let at = checked_index(bytes.len(), &args[1])?;
             // Truncate to a byte, as PostgreSQL does.
             bytes[at] = integer(&args[2]) as u8;
             Ok(Value::Bytea(bytes))
@@ -38,7 +38,7 @@ fn of_bytea(
 }
 
 /// Validates an index into `count` bytes.
-fn place(count: usize, at: &Value) -> Result<usize> {
+fn checked_index(count: usize, at: &Value) -> Result<usize> {
     let at = integer(at);
     usize::try_from(at).ok().filter(|at| *at < count).ok_or_else(|| {
         let message = format!("index {at} out of valid range, 0..{}", count as i64 - 1);

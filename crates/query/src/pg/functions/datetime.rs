@@ -4,7 +4,7 @@
 //! `date` or `timestamp` is a local time. As in PostgreSQL, extraction reports the year before 1 as -1.
 
 use super::intervals::{length, shifted};
-use super::scalar::{Call, Scalar, integer, interval, of_interval, text};
+use super::scalar::{Call, Scalar, integer, interval, interval_value, text};
 use atoll_model::text::{Interval, civil_from_days, days_from_civil};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, Zone};
 
@@ -21,11 +21,11 @@ pub(super) fn split(ty: &SqlType, value: &Value) -> Option<(i64, i64)> {
     }
 }
 
-fn unknown(field: &str, ty: &SqlType) -> Error {
+fn unknown_unit(field: &str, ty: &SqlType) -> Error {
     Error::new(ErrorKind::InvalidParameterValue, format!("unit \"{field}\" not recognized for type {ty}"))
 }
 
-fn unfit(field: &str, ty: &SqlType) -> Error {
+fn unsupported_unit(field: &str, ty: &SqlType) -> Error {
     Error::new(ErrorKind::NotSupported, format!("unit \"{field}\" not supported for type {ty}"))
 }
 
@@ -43,7 +43,7 @@ fn shown_year(year: i64) -> i64 {
 }
 
 /// Returns true for time-of-day fields, which do not depend on the date.
-fn is_clock(field: &str) -> bool {
+fn is_time_of_day_field(field: &str) -> bool {
     matches!(
         field,
         "hour"
@@ -81,18 +81,18 @@ fn part(field: &str, ty: &SqlType, value: &Value, zone: &Zone, lenient: bool) ->
             "epoch" => Ok(i128::from(years) * 31_557_600_000_000
                 + (i128::from(months) * 30 + i128::from(v.days)) * i128::from(DAY)
                 + i128::from(v.micros)),
-            _ => Err(unknown(field, ty)),
+            _ => Err(unknown_unit(field, ty)),
         };
     }
     let shown = match value {
         Value::TimestampTz(t) => {
-            let ahead = zone.offset(*t);
+            let utc_offset = zone.offset(*t);
             match field {
                 "epoch" => return Ok(i128::from(*t)),
-                "timezone" => return whole(ahead),
-                "timezone_hour" => return whole(ahead / 3600),
-                "timezone_minute" => return whole(ahead / 60 % 60),
-                _ => Value::Timestamp(zone.local(*t)),
+                "timezone" => return whole(utc_offset),
+                "timezone_hour" => return whole(utc_offset / 3600),
+                "timezone_minute" => return whole(utc_offset / 60 % 60),
+                _ => Value::Timestamp(zone.to_local(*t)),
             }
         }
         other => other.clone(),
@@ -104,12 +104,12 @@ fn part(field: &str, ty: &SqlType, value: &Value, zone: &Zone, lenient: bool) ->
         ));
     };
     let (is_date, is_time) = (*ty == SqlType::Date, matches!(ty, SqlType::Time(_)));
-    let clock = is_clock(field);
+    let clock = is_time_of_day_field(field);
     if is_date && clock && !lenient {
-        return Err(unfit(field, ty));
+        return Err(unsupported_unit(field, ty));
     }
     if is_time && !clock && field != "epoch" {
-        return Err(unfit(field, ty));
+        return Err(unsupported_unit(field, ty));
     }
     let (y, m, d) = civil_from_days(days);
     let weekday = (days + 4).rem_euclid(7);
@@ -134,8 +134,8 @@ fn part(field: &str, ty: &SqlType, value: &Value, zone: &Zone, lenient: bool) ->
         "epoch" => Ok(i128::from(days) * i128::from(DAY) + i128::from(tod)),
         "julian" => Ok((i128::from(days) + 2_440_588) * i128::from(SECOND)
             + i128::from(tod) * i128::from(SECOND) / i128::from(DAY)),
-        "timezone" | "timezone_hour" | "timezone_minute" => Err(unfit(field, ty)),
-        _ => Err(unknown(field, ty)),
+        "timezone" | "timezone_hour" | "timezone_minute" => Err(unsupported_unit(field, ty)),
+        _ => Err(unknown_unit(field, ty)),
     }
 }
 
@@ -159,7 +159,7 @@ fn truncate(field: &str, ty: &SqlType, t: i64) -> Result<i64> {
         "decade" | "decades" => date(y.div_euclid(10) * 10, 1),
         "century" | "centuries" => date((y - 1).div_euclid(100) * 100 + 1, 1),
         "millennium" => date((y - 1).div_euclid(1000) * 1000 + 1, 1),
-        _ => Err(unknown(field, ty)),
+        _ => Err(unknown_unit(field, ty)),
     }
 }
 
@@ -179,7 +179,7 @@ fn truncate_interval(field: &str, v: Interval) -> Result<Interval> {
         "decade" | "decades" => months(120),
         "century" | "centuries" => months(1200),
         "millennium" => months(12_000),
-        _ => return Err(unknown(field, &SqlType::Interval)),
+        _ => return Err(unknown_unit(field, &SqlType::Interval)),
     })
 }
 
@@ -198,7 +198,7 @@ pub(super) fn float(value: &Value) -> f64 {
 }
 
 /// Returns microseconds since 1970: in local time for a date or timestamp, and in UTC for a timestamptz.
-pub(super) fn moment(ty: &SqlType, value: &Value) -> Result<i64> {
+pub(super) fn timestamp_micros(ty: &SqlType, value: &Value) -> Result<i64> {
     match split(ty, value) {
         Some((days, tod)) if !matches!(ty, SqlType::Time(_)) => days
             .checked_mul(DAY)
@@ -211,15 +211,15 @@ pub(super) fn moment(ty: &SqlType, value: &Value) -> Result<i64> {
 }
 
 /// Converts a date, timestamp or timestamptz to microseconds since 1970 in UTC.
-fn instant(ty: &SqlType, value: &Value, zone: &Zone) -> Result<i64> {
-    let t = moment(ty, value)?;
-    Ok(if matches!(ty, SqlType::TimestampTz(_)) { t } else { zone.moment(t) })
+fn utc_micros(ty: &SqlType, value: &Value, zone: &Zone) -> Result<i64> {
+    let t = timestamp_micros(ty, value)?;
+    Ok(if matches!(ty, SqlType::TimestampTz(_)) { t } else { zone.to_instant(t) })
 }
 
 /// Converts the first two arguments to a common time scale: UTC if either is a timestamptz, and local time otherwise.
-pub(super) fn both(call: &Call<'_>, args: &[Value]) -> Result<(i64, i64)> {
+pub(super) fn comparable_timestamps(call: &Call<'_>, args: &[Value]) -> Result<(i64, i64)> {
     let zone = if call.types.iter().any(|ty| matches!(ty, SqlType::TimestampTz(_))) { call.zone() } else { &Zone::UTC };
-    Ok((instant(&call.types[0], &args[0], zone)?, instant(&call.types[1], &args[1], zone)?))
+    Ok((utc_micros(&call.types[0], &args[0], zone)?, utc_micros(&call.types[1], &args[1], zone)?))
 }
 
 pub(super) fn date_of(year: i64, month: i64, day: i64) -> Option<i64> {
@@ -231,11 +231,11 @@ pub(super) fn date_of(year: i64, month: i64, day: i64) -> Option<i64> {
 }
 
 pub(super) fn functions() -> Vec<Scalar> {
-    let mut made = parts();
-    made.extend(super::intervals::functions());
-    made.extend(super::makers::functions());
-    made.push(series());
-    made
+    let mut functions = parts();
+    functions.extend(super::intervals::functions());
+    functions.extend(super::constructors::functions());
+    functions.push(series());
+    functions
 }
 
 /// Maximum number of values that `generate_series` returns.
@@ -289,10 +289,10 @@ fn series() -> Scalar {
         };
         if let Some(step) = step {
             let zone = if matches!(**item, SqlType::TimestampTz(_)) { call.zone() } else { &Zone::UTC };
-            let mut t = instant(&call.types[0], &args[0], zone)?;
+            let mut t = utc_micros(&call.types[0], &args[0], zone)?;
             let end = match &args[1] {
                 Value::Text(end) => atoll_model::text::parse_timestamptz(end, zone)?,
-                end => instant(&call.types[1], end, zone)?,
+                end => utc_micros(&call.types[1], end, zone)?,
             };
             let up = length(step);
             if up == 0 {
@@ -359,18 +359,23 @@ fn parts() -> Vec<Scalar> {
                 _ => None,
             };
             if let Some(span) = span {
-                return truncate_interval(&field, span).map(of_interval);
+                return truncate_interval(&field, span).map(interval_value);
             }
             if matches!(call.types[1], SqlType::Timestamp(_)) {
-                return truncate(&field, &call.types[1], moment(&call.types[1], &args[1])?).map(Value::Timestamp);
+                return truncate(&field, &call.types[1], timestamp_micros(&call.types[1], &args[1])?)
+                    .map(Value::Timestamp);
             }
             let other = args.get(2).map(|name| Zone::named(text(name))).transpose()?;
             let zone = other.as_ref().unwrap_or(call.zone());
-            let t = instant(&call.types[1], &args[1], call.zone())?;
-            let local = zone.local(t);
-            let begun = truncate(&field, &call.types[1], local)?;
+            let t = utc_micros(&call.types[1], &args[1], call.zone())?;
+            let local = zone.to_local(t);
+            let truncated = truncate(&field, &call.types[1], local)?;
             // Keep the original offset, because an hour that repeats at a DST change has two starts.
-            Ok(Value::TimestampTz(if is_clock(&field) { t - (local - begun) } else { zone.moment(begun) }))
+            Ok(Value::TimestampTz(if is_time_of_day_field(&field) {
+                t - (local - truncated)
+            } else {
+                zone.to_instant(truncated)
+            }))
         })
         .returning(|types| match types.get(1) {
             Some(SqlType::Interval | SqlType::Time(_)) => Ok(SqlType::Interval),
@@ -384,23 +389,26 @@ fn parts() -> Vec<Scalar> {
         }),
         Scalar::new("timezone", 2..=2, SqlType::Timestamp(None), |call, args| {
             let local = matches!(call.types[1], SqlType::Timestamp(_));
-            let t =
-                if local { moment(&call.types[1], &args[1])? } else { instant(&call.types[1], &args[1], call.zone())? };
-            if let Some(ahead) = interval(&args[0]).filter(|_| call.types[0] == SqlType::Interval) {
-                if ahead.months != 0 || ahead.days != 0 {
+            let t = if local {
+                timestamp_micros(&call.types[1], &args[1])?
+            } else {
+                utc_micros(&call.types[1], &args[1], call.zone())?
+            };
+            if let Some(utc_offset) = interval(&args[0]).filter(|_| call.types[0] == SqlType::Interval) {
+                if utc_offset.months != 0 || utc_offset.days != 0 {
                     return Err(Error::new(
                         ErrorKind::InvalidParameterValue,
                         "interval time zone must not include months or days",
                     ));
                 }
                 return Ok(if local {
-                    Value::TimestampTz(t - ahead.micros)
+                    Value::TimestampTz(t - utc_offset.micros)
                 } else {
-                    Value::Timestamp(t + ahead.micros)
+                    Value::Timestamp(t + utc_offset.micros)
                 });
             }
             let zone = Zone::named(text(&args[0]))?;
-            Ok(if local { Value::TimestampTz(zone.moment(t)) } else { Value::Timestamp(zone.local(t)) })
+            Ok(if local { Value::TimestampTz(zone.to_instant(t)) } else { Value::Timestamp(zone.to_local(t)) })
         })
         .returning(|types| match types.get(1) {
             Some(SqlType::Timestamp(_)) => Ok(SqlType::TimestampTz(None)),

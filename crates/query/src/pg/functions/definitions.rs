@@ -193,8 +193,8 @@ pub fn partition_key(table: &Table) -> Option<String> {
 /// the declaration.
 pub fn replication(catalog: &Catalog, table: &Table) -> Replication {
     let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas).peekable();
-    let lies_at_groups = sites.peek().is_some() && sites.all(|site| catalog.is_group(*site));
-    if lies_at_groups { Replication::Quorum } else { table.replication.clone() }
+    let is_stored_at_groups = sites.peek().is_some() && sites.all(|site| catalog.is_group(*site));
+    if is_stored_at_groups { Replication::Quorum } else { table.replication.clone() }
 }
 
 /// Formats a fragment's bounds as `FOR VALUES …`. With `hide_values`, each value is replaced by a placeholder.

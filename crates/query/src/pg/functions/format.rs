@@ -129,14 +129,25 @@ fn name(word: &str, full: &str, width: usize, fill: bool) -> String {
 ///
 /// # Errors
 /// `NotSupported`.
-pub fn write_moment(t: i64, zone: Option<&Zone>, pattern: &str) -> Result<String> {
-    let ahead = zone.map_or(0, |zone| zone.offset(t));
-    let called = zone.map_or_else(String::new, |zone| zone.abbreviation(t));
-    let t = t.saturating_add(ahead * SECOND);
+pub fn format_timestamp(t: i64, zone: Option<&Zone>, pattern: &str) -> Result<String> {
+    let utc_offset = zone.map_or(0, |zone| zone.offset(t));
+    let zone_abbreviation = zone.map_or_else(String::new, |zone| zone.abbreviation(t));
+    let t = t.saturating_add(utc_offset * SECOND);
     let (days, tod) = (t.div_euclid(DAY), t.rem_euclid(DAY));
     let (year, month, day) = civil_from_days(days);
     let year = if year > 0 { year } else { 1 - year };
-    write(pattern, &Fields { year, month: i64::from(month), day: i64::from(day), days: Some(days), tod, ahead, called })
+    write(
+        pattern,
+        &Fields {
+            year,
+            month: i64::from(month),
+            day: i64::from(day),
+            days: Some(days),
+            tod,
+            utc_offset,
+            zone_abbreviation,
+        },
+    )
 }
 
 /// Formats an interval by a pattern.
@@ -147,7 +158,15 @@ pub fn write_interval(v: Interval, pattern: &str) -> Result<String> {
     let (year, month) = (i64::from(v.months / 12), i64::from(v.months % 12));
     write(
         pattern,
-        &Fields { year, month, day: i64::from(v.days), days: None, tod: v.micros, ahead: 0, called: String::new() },
+        &Fields {
+            year,
+            month,
+            day: i64::from(v.days),
+            days: None,
+            tod: v.micros,
+            utc_offset: 0,
+            zone_abbreviation: String::new(),
+        },
     )
 }
 
@@ -158,8 +177,8 @@ struct Fields {
     days: Option<i64>,
     tod: i64,
     /// The offset from UTC in seconds.
-    ahead: i64,
-    called: String,
+    utc_offset: i64,
+    zone_abbreviation: String,
 }
 
 fn write(pattern: &str, f: &Fields) -> Result<String> {
@@ -239,12 +258,12 @@ fn write(pattern: &str, f: &Fields) -> Result<String> {
                 };
                 if word.starts_with(char::is_lowercase) { half.to_lowercase() } else { half.to_owned() }
             }
-            "TZ" if word == "TZ" => f.called.clone(),
-            "TZ" => f.called.to_lowercase(),
-            "TZH" => format!("{}{:02}", if f.ahead < 0 { '-' } else { '+' }, f.ahead.abs() / 3600),
-            "TZM" => format!("{:02}", f.ahead.abs() / 60 % 60),
+            "TZ" if word == "TZ" => f.zone_abbreviation.clone(),
+            "TZ" => f.zone_abbreviation.to_lowercase(),
+            "TZH" => format!("{}{:02}", if f.utc_offset < 0 { '-' } else { '+' }, f.utc_offset.abs() / 3600),
+            "TZM" => format!("{:02}", f.utc_offset.abs() / 60 % 60),
             "OF" => {
-                let (sign, rest) = (if f.ahead < 0 { '-' } else { '+' }, f.ahead.abs());
+                let (sign, rest) = (if f.utc_offset < 0 { '-' } else { '+' }, f.utc_offset.abs());
                 match rest / 60 % 60 {
                     0 => format!("{sign}{:02}", rest / 3600),
                     minutes => format!("{sign}{:02}:{minutes:02}", rest / 3600),
@@ -269,7 +288,7 @@ fn index(n: i64, len: i64) -> usize {
 ///
 /// # Errors
 /// 22007 if the text does not match, 22008 for a field that is out of range, or `NotSupported`.
-pub fn read_moment(input: &str, pattern: &str) -> Result<i64> {
+pub fn parse_formatted_timestamp(input: &str, pattern: &str) -> Result<i64> {
     let mut rest = input;
     let (mut year, mut month, mut day, mut doy) = (None, None, None, None);
     let (mut hour, mut minute, mut second, mut micros) = (0, 0, 0, 0);

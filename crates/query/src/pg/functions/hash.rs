@@ -69,7 +69,7 @@ mod tests {
 
     /// The expected values come from PostgreSQL 15.
     #[test]
-    fn numbers_are_postgresqls() {
+    fn hashes_match_postgresql() {
         let short = |text: &str| hash(text.as_bytes(), 0).1.cast_signed();
         assert_eq!(short(""), -1_477_818_771);
         assert_eq!(short("migrations"), 331_260_518);

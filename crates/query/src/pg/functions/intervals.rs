@@ -3,8 +3,8 @@
 //! Invariant: as in PostgreSQL, months, days and time are separate fields. Months and days are added to a timestamp in
 //! the local calendar of its time zone.
 
-use super::datetime::{DAY, both, days_in_month, float, moment};
-use super::scalar::{Call, Scalar, each, interval, of_interval, text};
+use super::datetime::{DAY, comparable_timestamps, days_in_month, float, timestamp_micros};
+use super::scalar::{Call, Scalar, interval, interval_value, map_elements, text};
 use crate::pg::zones;
 use atoll_model::text::{Interval, civil_from_days, days_from_civil, parse_interval};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, Zone};
@@ -14,13 +14,14 @@ const LENGTH: SqlType = SqlType::Numeric(Some((38, 0)));
 
 pub(super) fn functions() -> Vec<Scalar> {
     let of = |name: &'static str, f: fn(Interval) -> Result<Interval>| {
-        Scalar::new(name, 1..=1, SqlType::Interval, move |_, args| f(span(&args[0])).map(of_interval))
+        Scalar::new(name, 1..=1, SqlType::Interval, move |_, args| f(span(&args[0])).map(interval_value))
     };
     vec![
         Scalar::new("age", 2..=2, SqlType::Interval, |call, args| {
-            let (a, b) = both(call, args)?;
-            let shown = |t: i64| if call.types.iter().any(zones::matters) { call.zone().local(t) } else { t };
-            Ok(of_interval(age(shown(a), shown(b))))
+            let (a, b) = comparable_timestamps(call, args)?;
+            let shown =
+                |t: i64| if call.types.iter().any(zones::is_zone_dependent) { call.zone().to_local(t) } else { t };
+            Ok(interval_value(age(shown(a), shown(b))))
         }),
         of("justify_hours", justify_hours),
         of("justify_days", justify_days),
@@ -37,12 +38,12 @@ pub(super) fn functions() -> Vec<Scalar> {
         }),
         // Implements `timestamp - timestamp`, which yields days and time.
         Scalar::new("atoll_timestamp_diff", 2..=2, SqlType::Interval, |call, args| {
-            let (a, b) = both(call, args)?;
+            let (a, b) = comparable_timestamps(call, args)?;
             let micros = a.checked_sub(b).ok_or_else(too_large)?;
-            justify_hours(Interval { months: 0, days: 0, micros }).map(of_interval)
+            justify_hours(Interval { months: 0, days: 0, micros }).map(interval_value)
         }),
         Scalar::new("atoll_time_diff", 2..=2, SqlType::Interval, |_, args| match (&args[0], &args[1]) {
-            (Value::Time(a), Value::Time(b)) => Ok(of_interval(Interval { months: 0, days: 0, micros: a - b })),
+            (Value::Time(a), Value::Time(b)) => Ok(interval_value(Interval { months: 0, days: 0, micros: a - b })),
             _ => Err(Error::internal("expected two time values")),
         }),
         Scalar::new("atoll_time_add", 2..=2, SqlType::Time(None), |_, args| match &args[0] {
@@ -54,34 +55,34 @@ pub(super) fn functions() -> Vec<Scalar> {
             _ => Err(Error::internal("expected a time value")),
         }),
         Scalar::new("atoll_date_time", 2..=2, SqlType::Timestamp(None), |call, args| match &args[1] {
-            Value::Time(t) => Ok(Value::Timestamp(moment(&call.types[0], &args[0])? + t)),
+            Value::Time(t) => Ok(Value::Timestamp(timestamp_micros(&call.types[0], &args[0])? + t)),
             _ => Err(Error::internal("expected a time value")),
         }),
         Scalar::new("atoll_interval_mul", 2..=2, SqlType::Interval, |_, args| {
-            scale(span(&args[0]), float(&args[1])).map(of_interval)
+            scale(span(&args[0]), float(&args[1])).map(interval_value)
         }),
         Scalar::new("atoll_interval_div", 2..=2, SqlType::Interval, |_, args| {
             let by = float(&args[1]);
             if by == 0.0 {
                 return Err(Error::new(ErrorKind::DivisionByZero, "division by zero"));
             }
-            scale(span(&args[0]), 1.0 / by).map(of_interval)
+            scale(span(&args[0]), 1.0 / by).map(interval_value)
         }),
         Scalar::new("atoll_interval_add", 2..=2, SqlType::Interval, |_, args| combine(&args[0], &args[1], 1)),
         Scalar::new("atoll_interval_sub", 2..=2, SqlType::Interval, |_, args| combine(&args[0], &args[1], -1)),
         Scalar::new("atoll_interval_length", 1..=1, LENGTH, |_, args| Ok(Value::Numeric(length(span(&args[0])), 0))),
         // Intervals inside arrays are represented as text.
         Scalar::new("atoll_interval_lengths", 1..=1, SqlType::Array(Box::new(LENGTH)), |_, args| {
-            each(&args[0], |span| parse_interval(text(span)).map(|span| Value::Numeric(length(span), 0)))
+            map_elements(&args[0], |span| parse_interval(text(span)).map(|span| Value::Numeric(length(span), 0)))
         }),
         Scalar::new("atoll_moment_add", 2..=2, SqlType::Timestamp(None), |call, args| shift(call, args, 1))
-            .returning(moved),
+            .returning(shifted_type),
         Scalar::new("atoll_moment_sub", 2..=2, SqlType::Timestamp(None), |call, args| shift(call, args, -1))
-            .returning(moved),
+            .returning(shifted_type),
     ]
 }
 
-fn moved(types: &[SqlType]) -> Result<SqlType> {
+fn shifted_type(types: &[SqlType]) -> Result<SqlType> {
     Ok(match types.first() {
         Some(SqlType::TimestampTz(_)) => SqlType::TimestampTz(None),
         _ => SqlType::Timestamp(None),
@@ -93,12 +94,12 @@ fn combine(a: &Value, b: &Value, sign: i32) -> Result<Value> {
     let months = b.months.checked_mul(sign).and_then(|m| a.months.checked_add(m)).ok_or_else(too_large)?;
     let days = b.days.checked_mul(sign).and_then(|d| a.days.checked_add(d)).ok_or_else(too_large)?;
     let micros = b.micros.checked_mul(i64::from(sign)).and_then(|t| a.micros.checked_add(t)).ok_or_else(too_large)?;
-    Ok(of_interval(Interval { months, days, micros }))
+    Ok(interval_value(Interval { months, days, micros }))
 }
 
 /// Adds an interval to a timestamp, or subtracts it if `sign` is negative.
 fn shift(call: &Call<'_>, args: &[Value], sign: i64) -> Result<Value> {
-    let (t, by) = (moment(&call.types[0], &args[0])?, span(&args[1]));
+    let (t, by) = (timestamp_micros(&call.types[0], &args[0])?, span(&args[1]));
     Ok(match call.types[0] {
         SqlType::TimestampTz(_) => Value::TimestampTz(shifted(t, by, sign, call.zone())?),
         _ => Value::Timestamp(shifted(t, by, sign, &Zone::UTC)?),
@@ -110,17 +111,17 @@ pub(super) fn shifted(mut t: i64, by: Interval, sign: i64, zone: &Zone) -> Resul
     let out = || Error::new(ErrorKind::DatetimeOverflow, "timestamp out of range");
     let on_day = |days: i64, local: i64| days.checked_mul(DAY).and_then(|t| t.checked_add(local.rem_euclid(DAY)));
     if by.months != 0 {
-        let local = zone.local(t);
+        let local = zone.to_local(t);
         let (y, m, d) = civil_from_days(local.div_euclid(DAY));
         let months = y * 12 + i64::from(m) - 1 + sign * i64::from(by.months);
         // The remainder is below 12, so the cast is lossless.
         let (y, m) = (months.div_euclid(12), months.rem_euclid(12) as u32 + 1);
         let day = days_from_civil(y, m, 1) + i64::from(d).min(days_in_month(y, m)) - 1;
-        t = zone.moment(on_day(day, local).ok_or_else(out)?);
+        t = zone.to_instant(on_day(day, local).ok_or_else(out)?);
     }
     if by.days != 0 {
-        let local = zone.local(t);
-        t = zone.moment(on_day(local.div_euclid(DAY) + sign * i64::from(by.days), local).ok_or_else(out)?);
+        let local = zone.to_local(t);
+        t = zone.to_instant(on_day(local.div_euclid(DAY) + sign * i64::from(by.days), local).ok_or_else(out)?);
     }
     by.micros.checked_mul(sign).and_then(|micros| t.checked_add(micros)).ok_or_else(out)
 }

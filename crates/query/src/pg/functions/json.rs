@@ -3,14 +3,14 @@
 //! Invariant: a `jsonb` value is always normalised text. Values are compared by [`Json::key`], because `1` and `1.0`
 //! are equal but have different text.
 
-use super::scalar::{Call, Scalar, each, integer, shown, text};
+use super::scalar::{Call, Scalar, format_value, integer, map_elements, text};
 use crate::pg::zones;
 use atoll_model::text::{DateStyle, Json, JsonKey, JsonParts, check_json, json_parts, normalise_jsonb, parse_uuid};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, Zone};
 use std::collections::BTreeMap;
 
 /// Returns the type of an extracted element, which is that of the first argument.
-fn json_of(types: &[SqlType]) -> Result<SqlType> {
+fn element_type(types: &[SqlType]) -> Result<SqlType> {
     Ok(if matches!(types.first(), Some(SqlType::Json)) { SqlType::Json } else { SqlType::Jsonb })
 }
 
@@ -24,7 +24,7 @@ pub(super) fn functions() -> Vec<Scalar> {
             let values: Vec<Json> =
                 args.iter().zip(call.types).map(|(v, t)| to_json(t, v, call.zone())).collect::<Result<_>>()?;
             if !object {
-                return Ok(written(&Json::Array(values)));
+                return Ok(to_json_value(&Json::Array(values)));
             }
             if args.len() % 2 == 1 {
                 return Err(Error::new(
@@ -32,7 +32,7 @@ pub(super) fn functions() -> Vec<Scalar> {
                     "argument list must have even number of elements",
                 ));
             }
-            let mut made = BTreeMap::new();
+            let mut object_members = BTreeMap::new();
             for (at, pair) in values.chunks(2).enumerate() {
                 if args[at * 2].is_null() {
                     return Err(Error::new(
@@ -40,10 +40,10 @@ pub(super) fn functions() -> Vec<Scalar> {
                         format!("argument {}: key must not be null", at * 2 + 1),
                     ));
                 }
-                let key = shown(&call.types[at * 2], &args[at * 2], call.zone());
-                made.insert(JsonKey(key), pair[1].clone());
+                let key = format_value(&call.types[at * 2], &args[at * 2], call.zone());
+                object_members.insert(JsonKey(key), pair[1].clone());
             }
-            Ok(written(&Json::Object(made)))
+            Ok(to_json_value(&Json::Object(object_members)))
         })
         .with_nulls()
     };
@@ -54,9 +54,9 @@ pub(super) fn functions() -> Vec<Scalar> {
         }),
         Scalar::new("atoll_jsonb", 1..=1, SqlType::Jsonb, |_, args| Ok(Value::Text(normalise_jsonb(text(&args[0]))?))),
         Scalar::new("atoll_uuid", 1..=1, SqlType::Uuid, |_, args| Ok(Value::Text(parse_uuid(text(&args[0]))?))),
-        Scalar::new("atoll_json_get", 2..=2, SqlType::Jsonb, |_, args| get(args, false)).returning(json_of),
+        Scalar::new("atoll_json_get", 2..=2, SqlType::Jsonb, |_, args| get(args, false)).returning(element_type),
         Scalar::new("atoll_json_get_text", 2..=2, SqlType::Text, |_, args| get(args, true)),
-        Scalar::new("atoll_json_path", 2..=2, SqlType::Jsonb, |_, args| path(args, false)).returning(json_of),
+        Scalar::new("atoll_json_path", 2..=2, SqlType::Jsonb, |_, args| path(args, false)).returning(element_type),
         Scalar::new("atoll_json_path_text", 2..=2, SqlType::Text, |_, args| path(args, true)),
         Scalar::new("atoll_json_contains", 2..=2, SqlType::Bool, |_, args| {
             Ok(Value::Bool(contains(&Json::parse(text(&args[0]))?, &Json::parse(text(&args[1]))?, true)))
@@ -98,7 +98,7 @@ pub(super) fn functions() -> Vec<Scalar> {
                 }
                 (a, b) => Json::Array(vec![a, b]),
             };
-            Ok(written(&whole))
+            Ok(to_json_value(&whole))
         }),
         Scalar::new("atoll_json_delete", 2..=2, SqlType::Jsonb, |_, args| {
             let mut json = Json::parse(text(&args[0]))?;
@@ -107,11 +107,11 @@ pub(super) fn functions() -> Vec<Scalar> {
                     map.remove(&JsonKey::from(key.as_str()));
                 }
                 (Json::Object(map), Value::Array(keys)) => {
-                    map.retain(|k, _| !keys.iter().any(|gone| text(gone) == k.0));
+                    map.retain(|k, _| !keys.iter().any(|removed| text(removed) == k.0));
                 }
                 (Json::Array(items), Value::Text(key)) => items.retain(|i| as_text(i) != Some(key)),
                 (Json::Array(items), Value::Array(keys)) => {
-                    items.retain(|i| !keys.iter().any(|gone| as_text(i) == Some(text(gone))));
+                    items.retain(|i| !keys.iter().any(|removed| as_text(i) == Some(text(removed))));
                 }
                 (Json::Array(items), key) if key.as_i64().is_some() => {
                     let len = i64::try_from(items.len()).unwrap_or(i64::MAX);
@@ -129,7 +129,7 @@ pub(super) fn functions() -> Vec<Scalar> {
                 }
                 _ => return Err(Error::new(ErrorKind::InvalidParameterValue, "cannot delete from scalar")),
             }
-            Ok(written(&json))
+            Ok(to_json_value(&json))
         }),
         Scalar::new("atoll_json_delete_path", 2..=2, SqlType::Jsonb, |_, args| {
             let mut json = Json::parse(text(&args[0]))?;
@@ -137,10 +137,10 @@ pub(super) fn functions() -> Vec<Scalar> {
                 return Err(Error::new(ErrorKind::InvalidParameterValue, "cannot delete path in scalar"));
             }
             delete(&mut json, &steps(&args[1])?, 1)?;
-            Ok(written(&json))
+            Ok(to_json_value(&json))
         }),
         Scalar::new("atoll_jsonb_keys", 1..=1, SqlType::Array(Box::new(SqlType::Bytea)), |_, args| {
-            each(&args[0], |json| Ok(Value::Bytea(Json::parse(text(json))?.key())))
+            map_elements(&args[0], |json| Ok(Value::Bytea(Json::parse(text(json))?.key())))
         }),
         Scalar::new("atoll_jsonb_key", 1..=1, SqlType::Bytea, |_, args| {
             Ok(Value::Bytea(Json::parse(text(&args[0]))?.key()))
@@ -148,9 +148,9 @@ pub(super) fn functions() -> Vec<Scalar> {
         Scalar::new("atoll_json_items", 1..=1, SqlType::Array(Box::new(SqlType::Jsonb)), |_, args| {
             elements(text(&args[0]), &|item| Ok(Value::Text(item.to_owned())))
         })
-        .returning(|types| json_of(types).map(|item| SqlType::Array(Box::new(item)))),
+        .returning(|types| element_type(types).map(|item| SqlType::Array(Box::new(item)))),
         Scalar::new("atoll_json_item_texts", 1..=1, SqlType::Array(Box::new(SqlType::Text)), |_, args| {
-            elements(text(&args[0]), &alone)
+            elements(text(&args[0]), &element_to_text)
         }),
         Scalar::new("atoll_json_keys", 1..=1, SqlType::Array(Box::new(SqlType::Text)), |_, args| {
             members(text(&args[0]), "jsonb_object_keys", &|key, _| Ok(Value::Text(key.to_owned())))
@@ -161,20 +161,20 @@ pub(super) fn functions() -> Vec<Scalar> {
         Scalar::new("atoll_json_each", 1..=1, SqlType::Array(Box::new(SqlType::Jsonb)), |_, args| {
             members(text(&args[0]), "jsonb_each", &|_, value| Ok(Value::Text(value.to_owned())))
         })
-        .returning(|types| json_of(types).map(|item| SqlType::Array(Box::new(item)))),
+        .returning(|types| element_type(types).map(|item| SqlType::Array(Box::new(item)))),
         Scalar::new("atoll_json_each_text", 1..=1, SqlType::Array(Box::new(SqlType::Text)), |_, args| {
-            members(text(&args[0]), "jsonb_each_text", &|_, value| alone(value))
+            members(text(&args[0]), "jsonb_each_text", &|_, value| element_to_text(value))
         }),
         Scalar::new("jsonb_strip_nulls", 1..=1, SqlType::Jsonb, |_, args| {
             let mut json = Json::parse(text(&args[0]))?;
             strip_nulls(&mut json);
-            Ok(written(&json))
+            Ok(to_json_value(&json))
         }),
         Scalar::new("jsonb_set", 3..=4, SqlType::Jsonb, |_, args| {
             let mut json = Json::parse(text(&args[0]))?;
             let create = args.get(3) != Some(&Value::Bool(false));
             set(&mut json, &steps(&args[1])?, Json::parse(text(&args[2]))?, create);
-            Ok(written(&json))
+            Ok(to_json_value(&json))
         }),
         extract_path("jsonb_extract_path", SqlType::Jsonb),
         extract_path("jsonb_extract_path_text", SqlType::Text),
@@ -189,14 +189,14 @@ pub(super) fn functions() -> Vec<Scalar> {
         build("jsonb_build_array", SqlType::Jsonb, false),
         build("json_build_array", SqlType::Json, false),
         Scalar::new("to_jsonb", 1..=1, SqlType::Jsonb, |call, args| {
-            Ok(written(&to_json(&call.types[0], &args[0], call.zone())?))
+            Ok(to_json_value(&to_json(&call.types[0], &args[0], call.zone())?))
         }),
         Scalar::new("to_json", 1..=1, SqlType::Json, |call, args| {
             json_text(&call.types[0], &args[0], call.zone()).map(Value::Text)
         }),
-        joined("atoll_json_array", SqlType::Json, ", "),
-        joined("atoll_json_lines", SqlType::Json, ", \n "),
-        joined("atoll_jsonb_array", SqlType::Jsonb, ", "),
+        join_function("atoll_json_array", SqlType::Json, ", "),
+        join_function("atoll_json_lines", SqlType::Json, ", \n "),
+        join_function("atoll_jsonb_array", SqlType::Jsonb, ", "),
         Scalar::new("atoll_row", 0..=3200, SqlType::Json, |call, args| {
             let members = args.chunks(2).zip(call.types.chunks(2)).map(|(pair, types)| {
                 Ok(format!(
@@ -212,7 +212,7 @@ pub(super) fn functions() -> Vec<Scalar> {
 }
 
 /// Defines a function that joins JSON texts into one array, for `json_agg` and `jsonb_agg`.
-fn joined(name: &'static str, ty: SqlType, between: &'static str) -> Scalar {
+fn join_function(name: &'static str, ty: SqlType, between: &'static str) -> Scalar {
     Scalar::new(name, 1..=1, ty, |_, args| {
         let Value::Array(items) = &args[0] else { return Ok(Value::Null) };
         let items: Vec<&str> = items.iter().map(|v| if v.is_null() { "null" } else { text(v) }).collect();
@@ -250,7 +250,11 @@ fn build_text(args: &[Value], call: &Call<'_>, object: bool) -> Result<Value> {
                 format!("argument {}: key must not be null", at + 1),
             ));
         }
-        pairs.push(format!("{} : {}", Json::Text(shown(&call.types[at], &args[at], call.zone())), parts[at + 1]));
+        pairs.push(format!(
+            "{} : {}",
+            Json::Text(format_value(&call.types[at], &args[at], call.zone())),
+            parts[at + 1]
+        ));
     }
     Ok(Value::Text(format!("{{{}}}", pairs.join(", "))))
 }
@@ -292,10 +296,10 @@ fn set(json: &mut Json, path: &[Value], new: Json, create: bool) {
         Json::Array(items) => {
             let Ok(index) = text(step).parse::<i64>() else { return };
             let len = i64::try_from(items.len()).unwrap_or(i64::MAX);
-            let place = usize::try_from(if index < 0 { index + len } else { index });
-            match place.ok().filter(|p| *p < items.len()) {
-                Some(place) if rest.is_empty() => items[place] = new,
-                Some(place) => set(&mut items[place], rest, new, create),
+            let position = usize::try_from(if index < 0 { index + len } else { index });
+            match position.ok().filter(|p| *p < items.len()) {
+                Some(position) if rest.is_empty() => items[position] = new,
+                Some(position) => set(&mut items[position], rest, new, create),
                 None if rest.is_empty() && create && index < 0 => items.insert(0, new),
                 None if rest.is_empty() && create => items.push(new),
                 None => {}
@@ -342,7 +346,7 @@ fn length(name: &'static str) -> Scalar {
     })
 }
 
-fn written(json: &Json) -> Value {
+fn to_json_value(json: &Json) -> Value {
     Value::Text(json.to_string())
 }
 
@@ -355,12 +359,12 @@ fn as_text(json: &Json) -> Option<&str> {
 }
 
 /// Converts a JSON element to SQL text. A string is unquoted, and `null` becomes NULL.
-pub(crate) fn alone(part: &str) -> Result<Value> {
+pub(crate) fn element_to_text(part: &str) -> Result<Value> {
     Ok(match part {
         "null" => Value::Null,
         part if part.starts_with('"') => match Json::parse(part)? {
             Json::Text(text) => Value::Text(text),
-            other => written(&other),
+            other => to_json_value(&other),
         },
         part => Value::Text(part.to_owned()),
     })
@@ -368,25 +372,25 @@ pub(crate) fn alone(part: &str) -> Result<Value> {
 
 /// Maps the elements of a JSON array to an SQL array.
 fn elements(json: &str, show: &dyn Fn(&str) -> Result<Value>) -> Result<Value> {
-    let refuse =
+    let reject =
         |what| Err(Error::new(ErrorKind::InvalidParameterValue, format!("cannot extract elements from {what}")));
     match json_parts(json)? {
         JsonParts::Items(items) => items.into_iter().map(show).collect::<Result<_>>().map(Value::Array),
-        JsonParts::Members(_) => refuse("an object"),
-        JsonParts::Scalar => refuse("a scalar"),
+        JsonParts::Members(_) => reject("an object"),
+        JsonParts::Scalar => reject("a scalar"),
     }
 }
 
 /// Maps the members of a JSON object to an SQL array.
 fn members(json: &str, function: &str, show: &dyn Fn(&str, &str) -> Result<Value>) -> Result<Value> {
-    let refuse = |message| Err(Error::new(ErrorKind::InvalidParameterValue, message));
+    let reject = |message| Err(Error::new(ErrorKind::InvalidParameterValue, message));
     match json_parts(json)? {
         JsonParts::Members(members) => {
             members.iter().map(|(key, value)| show(key, value)).collect::<Result<_>>().map(Value::Array)
         }
-        JsonParts::Items(_) if function == "jsonb_object_keys" => refuse(format!("cannot call {function} on an array")),
-        _ if function == "jsonb_object_keys" => refuse(format!("cannot call {function} on a scalar")),
-        _ => refuse(format!("cannot call {function} on a non-object")),
+        JsonParts::Items(_) if function == "jsonb_object_keys" => reject(format!("cannot call {function} on an array")),
+        _ if function == "jsonb_object_keys" => reject(format!("cannot call {function} on a scalar")),
+        _ => reject(format!("cannot call {function} on a non-object")),
     }
 }
 
@@ -407,10 +411,10 @@ fn delete(json: &mut Json, path: &[Value], at: usize) -> Result<()> {
                 let message = format!("path element at position {at} is not an integer: \"{}\"", text(step));
                 Error::new(ErrorKind::InvalidText, message)
             })?;
-            let place = usize::try_from(if index < 0 { index + items.len() as i64 } else { index }).ok();
-            match place.filter(|place| *place < items.len()) {
-                Some(place) if rest.is_empty() => drop(items.remove(place)),
-                Some(place) => delete(&mut items[place], rest, at + 1)?,
+            let position = usize::try_from(if index < 0 { index + items.len() as i64 } else { index }).ok();
+            match position.filter(|position| *position < items.len()) {
+                Some(position) if rest.is_empty() => drop(items.remove(position)),
+                Some(position) => delete(&mut items[position], rest, at + 1)?,
                 None => {}
             }
         }
@@ -420,10 +424,10 @@ fn delete(json: &mut Json, path: &[Value], at: usize) -> Result<()> {
 }
 
 /// Converts an extracted element to a result value. An element of normalised `jsonb` text is already normalised.
-fn give(part: Option<&str>, as_text: bool) -> Result<Value> {
+fn element_result(part: Option<&str>, as_text: bool) -> Result<Value> {
     match part {
         None => Ok(Value::Null),
-        Some(part) if as_text => alone(part),
+        Some(part) if as_text => element_to_text(part),
         Some(part) => Ok(Value::Text(part.to_owned())),
     }
 }
@@ -443,20 +447,20 @@ fn get(args: &[Value], as_text: bool) -> Result<Value> {
         (JsonParts::Items(items), key) if key.as_i64().is_some() => item(&items, integer(key)).map(|at| items[at]),
         _ => None,
     };
-    give(found, as_text)
+    element_result(found, as_text)
 }
 
 fn path(args: &[Value], as_text: bool) -> Result<Value> {
-    let mut here = Some(text(&args[0]));
+    let mut current = Some(text(&args[0]));
     for step in &steps(&args[1])? {
-        let Some(json) = here else { break };
-        here = match json_parts(json)? {
+        let Some(json) = current else { break };
+        current = match json_parts(json)? {
             JsonParts::Members(members) => member(members, text(step)),
             JsonParts::Items(items) => text(step).parse().ok().and_then(|n| item(&items, n)).map(|at| items[at]),
             JsonParts::Scalar => None,
         };
     }
-    give(here, as_text)
+    element_result(current, as_text)
 }
 
 /// Implements `jsonb` containment. Objects match by key and arrays as sets, and a top-level array also contains a bare
@@ -483,18 +487,18 @@ fn to_json(ty: &SqlType, value: &Value, zone: &Zone) -> Result<Json> {
             SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Numeric(_) | SqlType::Float4 | SqlType::Float8,
             value,
         ) => {
-            let text = shown(ty, value, zone);
+            let text = format_value(ty, value, zone);
             // NaN and infinity are not JSON numbers, so they become strings.
             Json::parse(&text).unwrap_or(Json::Text(text))
         }
         (SqlType::Timestamp(_) | SqlType::TimestampTz(_), value) => {
-            let mut text = shown(ty, value, &iso()).replacen(' ', "T", 1);
+            let mut text = format_value(ty, value, &iso()).replacen(' ', "T", 1);
             // Most ISO 8601 parsers require the minutes of an offset, as in `+02:00`.
-            if zones::matters(ty) && matches!(text.bytes().rev().nth(2), Some(b'+' | b'-')) {
+            if zones::is_zone_dependent(ty) && matches!(text.bytes().rev().nth(2), Some(b'+' | b'-')) {
                 text.push_str(":00");
             }
             Json::Text(text)
         }
-        (ty, value) => Json::Text(shown(ty, value, &iso())),
+        (ty, value) => Json::Text(format_value(ty, value, &iso())),
     })
 }

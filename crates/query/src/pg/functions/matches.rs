@@ -22,33 +22,33 @@ pub(super) struct Pattern {
     regex: Regex,
     /// `None` if the pattern has no alternation and at most one quantifier, in which case the crate's match equals
     /// PostgreSQL's.
-    ends: Option<Ends>,
+    ends: Option<EndFinder>,
 }
 
 /// Finds the end of a match.
-struct Ends {
+struct EndFinder {
     machine: pikevm::PikeVM,
     scratch: RefCell<(pikevm::Cache, Captures)>,
     shortest: bool,
 }
 
 /// A match and its capture groups.
-pub(super) struct Found<'t> {
+pub(super) struct RegexMatch<'t> {
     text: &'t str,
     /// The group ranges. Group 0 is the whole match.
     groups: Vec<Option<Range<usize>>>,
 }
 
-impl<'t> Found<'t> {
+impl<'t> RegexMatch<'t> {
     /// Returns the byte range of the match.
-    pub(super) fn place(&self) -> Range<usize> {
+    pub(super) fn range(&self) -> Range<usize> {
         self.groups.first().cloned().flatten().unwrap_or_default()
     }
 
     /// Returns the groups, starting with the whole match. A group that did not participate is `None`.
     pub(super) fn groups(&self) -> impl ExactSizeIterator<Item = Option<&'t str>> {
         let text = self.text;
-        self.groups.iter().map(move |group| group.clone().map(|place| &text[place]))
+        self.groups.iter().map(move |group| group.clone().map(|range| &text[range]))
     }
 
     /// Returns one group.
@@ -79,7 +79,7 @@ impl Pattern {
             return Err("pattern has too many states and groups".to_owned());
         }
         let scratch = RefCell::new((machine.create_cache(), machine.create_captures()));
-        Ok(Pattern { regex, ends: Some(Ends { machine, scratch, shortest: shape.greedy == Some(false) }) })
+        Ok(Pattern { regex, ends: Some(EndFinder { machine, scratch, shortest: shape.greedy == Some(false) }) })
     }
 
     pub(super) fn is_match(&self, text: &str) -> bool {
@@ -87,14 +87,14 @@ impl Pattern {
     }
 
     /// Returns the matches in `text`, starting at byte offset `from`.
-    pub(super) fn matches<'t>(&self, text: &'t str, from: usize) -> impl Iterator<Item = Found<'t>> {
+    pub(super) fn matches<'t>(&self, text: &'t str, from: usize) -> impl Iterator<Item = RegexMatch<'t>> {
         let mut at = from;
         std::iter::from_fn(move || {
             let start = if at <= text.len() { self.regex.find_at(text, at)?.start() } else { return None };
-            let found = Found { text, groups: self.groups(text, start)? };
-            let place = found.place();
-            at = place.end;
-            if place.is_empty() {
+            let found = RegexMatch { text, groups: self.groups(text, start)? };
+            let range = found.range();
+            at = range.end;
+            if range.is_empty() {
                 at += text[at..].chars().next().map_or(1, char::len_utf8);
             }
             Some(found)
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn matches_are_as_long_as_in_postgresql() {
+    fn match_lengths_follow_postgresql() {
         for (pattern, text, expected) in [
             ("foo|foobar", "foobar", vec!["foobar"]),
             ("a?(ab)?", "ab", vec!["ab", ""]),
@@ -230,7 +230,7 @@ mod tests {
         let found = pattern.matches("http://a/b/", 0).next().expect("a match");
         assert_eq!((found.group(0), found.group(2)), (Some("http://a/b/"), Some("a/b")));
         let two = Pattern::new("aa").expect("a pattern");
-        assert_eq!(two.matches("aaaa", 1).map(|found| found.place().start).collect::<Vec<_>>(), [1]);
+        assert_eq!(two.matches("aaaa", 1).map(|found| found.range().start).collect::<Vec<_>>(), [1]);
         // The text around a match affects which groups participate.
         let either = Pattern::new("(a$)|(a)").expect("a pattern");
         let found = either.matches("ac", 0).next().expect("a match");
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn shapes_are_read() {
+    fn parses_pattern_shape() {
         let shape = |has_branches, quantifiers, greedy| Shape { has_branches, quantifiers, greedy };
         for (pattern, expected) in [
             ("abc", shape(false, 0, None)),

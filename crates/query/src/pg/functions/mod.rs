@@ -7,6 +7,7 @@ mod advisory;
 mod aggregates;
 mod bytes;
 mod choices;
+mod constructors;
 mod datetime;
 pub mod definitions;
 mod extremes;
@@ -15,13 +16,12 @@ mod hash;
 mod inet;
 mod intervals;
 mod json;
-mod makers;
 mod matches;
 mod numeric;
 mod operators;
 mod powers;
 mod privileges;
-mod regular;
+mod regexp;
 mod scalar;
 mod session;
 mod sizes;
@@ -33,8 +33,8 @@ mod vectors;
 
 pub(crate) use vectors::{OID, VECTOR, VectorArrays, is_vector, vectors_as_text};
 
-pub(crate) use json::{alone as json_element_to_text, json_text};
-pub use session::{SessionAccess, SessionHooks, expression_asks_session, plan_asks_session};
+pub(crate) use json::{element_to_text as json_element_to_text, json_text};
+pub use session::{SessionAccess, SessionHooks, expression_depends_on_session, plan_depends_on_session};
 
 pub(crate) use advisory::{AdvisoryCall, AdvisoryScope};
 pub(crate) use aggregates::SUM_FUNCTION;
@@ -55,13 +55,17 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// Fails if DataFusion rejects a function.
-pub fn register(state: &mut SessionState, catalog: &Arc<Catalog>, who: &Identity) -> datafusion::common::Result<()> {
-    let mut functions = session::functions(catalog, who);
+pub fn register(
+    state: &mut SessionState,
+    catalog: &Arc<Catalog>,
+    identity: &Identity,
+) -> datafusion::common::Result<()> {
+    let mut functions = session::functions(catalog, identity);
     functions.extend(system::functions(catalog));
-    functions.extend(privileges::functions(catalog, who));
+    functions.extend(privileges::functions(catalog, identity));
     functions.extend(json::functions());
     functions.extend(text::functions());
-    functions.extend(regular::functions());
+    functions.extend(regexp::functions());
     functions.extend(numeric::functions());
     functions.extend(datetime::functions());
     functions.extend(inet::functions());
@@ -98,13 +102,13 @@ pub fn operators() -> Arc<dyn ExprPlanner> {
 ///
 /// # Errors
 /// 22007.
-pub(crate) fn of_interval_text(text: &str) -> Result<Value> {
-    atoll_model::text::parse_interval(text).map(scalar::of_interval)
+pub(crate) fn interval_from_text(text: &str) -> Result<Value> {
+    atoll_model::text::parse_interval(text).map(scalar::interval_value)
 }
 
 /// Formats an interval [`Value`] as text.
-pub(crate) fn interval_of(value: &Value) -> String {
-    scalar::shown(&SqlType::Interval, value, &atoll_model::Zone::UTC)
+pub(crate) fn interval_to_text(value: &Value) -> String {
+    scalar::format_value(&SqlType::Interval, value, &atoll_model::Zone::UTC)
 }
 
 #[cfg(test)]

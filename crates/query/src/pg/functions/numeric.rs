@@ -94,7 +94,7 @@ pub(super) fn scale_of_small_quotient(a: &ScalarValue, b: &ScalarValue) -> Optio
 }
 
 /// Returns true if the scale of the exact product exceeds the maximum.
-pub(super) fn is_product_too_fine(a: &SqlType, b: &SqlType) -> bool {
+pub(super) fn product_exceeds_max_scale(a: &SqlType, b: &SqlType) -> bool {
     scale_of(a) + scale_of(b) > MAX_SCALE
 }
 
@@ -113,8 +113,8 @@ pub(crate) fn from_float(value: f64, scale: i8) -> Result<i128> {
     if !value.is_finite() {
         return Err(Error::unsupported(format!("cannot convert {value} to numeric")));
     }
-    let (unscaled, own) = atoll_model::text::parse_numeric_exact(&format!("{value:.14e}"))?;
-    fit(rescale(unscaled, own, scale))
+    let (unscaled, own_scale) = atoll_model::text::parse_numeric_exact(&format!("{value:.14e}"))?;
+    fit(rescale(unscaled, own_scale, scale))
 }
 
 #[derive(Clone, Copy)]
@@ -210,11 +210,11 @@ fn rounding(name: &'static str, kind: Rounding) -> Scalar {
                 _ => SqlType::Float8,
             });
         }
-        let own = scale_of(&types[0]);
+        let own_scale = scale_of(&types[0]);
         let scale = match literals.get(1) {
-            Some(Some(ScalarValue::Int64(Some(n)))) => i8::try_from((*n).clamp(0, 30)).unwrap_or(own),
-            Some(Some(ScalarValue::Int32(Some(n)))) => i8::try_from((*n).clamp(0, 30)).unwrap_or(own),
-            _ => own,
+            Some(Some(ScalarValue::Int64(Some(n)))) => i8::try_from((*n).clamp(0, 30)).unwrap_or(own_scale),
+            Some(Some(ScalarValue::Int32(Some(n)))) => i8::try_from((*n).clamp(0, 30)).unwrap_or(own_scale),
+            _ => own_scale,
         };
         Ok(SqlType::Numeric(Some((38, scale))))
     })
@@ -233,7 +233,7 @@ fn real(
             let inputs = args.iter().map(decimal).map(|(v, s)| Fixed::new(v, s)).collect::<Result<Vec<_>>>()?;
             let (result, scale) = (of_numerics(&inputs)?, scale_of(call.result));
             let rounded = fit(Some(result.round(scale)?))?;
-            if rounded == 0 && !result.is_zero() && !is_whole_power(name, &inputs) {
+            if rounded == 0 && !result.is_zero() && !is_integer_power(name, &inputs) {
                 return Err(underflow(scale));
             }
             return Ok(Value::Numeric(rounded, scale));
@@ -251,7 +251,7 @@ fn real(
         let result = constants
             .filter(|constants| constants.len() == types.len())
             .and_then(|x| of_constants(&x).ok().map(|result| (x, result)));
-        let scale = result.map_or(POWER_SCALE, |(inputs, result)| match is_whole_power(name, &inputs) {
+        let scale = result.map_or(POWER_SCALE, |(inputs, result)| match is_integer_power(name, &inputs) {
             true => POWER_SCALE,
             false => result.scale_of_digits(POWER_SCALE),
         });
@@ -260,8 +260,8 @@ fn real(
 }
 
 /// Returns true for `power` with an integer exponent, where PostgreSQL does not add digits for small results.
-fn is_whole_power(name: &str, inputs: &[Fixed]) -> bool {
-    name == "power" && inputs.get(1).is_some_and(|exponent| exponent.to_whole().is_some())
+fn is_integer_power(name: &str, inputs: &[Fixed]) -> bool {
+    name == "power" && inputs.get(1).is_some_and(|exponent| exponent.to_integer().is_some())
 }
 
 /// Converts a numeric literal exactly.
@@ -274,7 +274,7 @@ fn constant(literal: &ScalarValue) -> Option<Fixed> {
     }
 }
 
-fn whole(name: &'static str, f: fn(f64) -> f64, up: i128) -> Scalar {
+fn integer_rounding(name: &'static str, f: fn(f64) -> f64, up: i128) -> Scalar {
     Scalar::new(name, 1..=1, SqlType::Float8, move |_, args| match &args[0] {
         Value::Numeric(v, s) => {
             let unit = 10i128.checked_pow(u32::from(s.unsigned_abs())).unwrap_or(i128::MAX);
@@ -332,8 +332,8 @@ pub(super) fn functions() -> Vec<Scalar> {
         }),
         rounding("round", Rounding::Half),
         rounding("trunc", Rounding::Zero),
-        whole("ceil", f64::ceil, 1),
-        whole("floor", f64::floor, 0),
+        integer_rounding("ceil", f64::ceil, 1),
+        integer_rounding("floor", f64::floor, 0),
         Scalar::new("sign", 1..=1, SqlType::Float8, |_, args| match &args[0] {
             Value::Numeric(v, _) => Ok(Value::Numeric(v.signum(), 0)),
             other => {
@@ -358,7 +358,7 @@ pub(super) fn functions() -> Vec<Scalar> {
         ),
         real("exp", 1..=1, |x| Ok(x[0].exp()), |x| powers::exp(&x[0])),
         real("ln", 1..=1, |x| logarithm(x[0]).map(f64::ln), |x| powers::ln(&x[0])),
-        real("log10", 1..=1, |x| logarithm(x[0]).map(f64::log10), |x| powers::log(&Fixed::whole(10), &x[0])),
+        real("log10", 1..=1, |x| logarithm(x[0]).map(f64::log10), |x| powers::log(&Fixed::from_integer(10), &x[0])),
         real(
             "log",
             1..=2,
@@ -375,7 +375,7 @@ pub(super) fn functions() -> Vec<Scalar> {
             },
             |x| match x {
                 [base, x] => powers::log(base, x),
-                _ => powers::log(&Fixed::whole(10), &x[0]),
+                _ => powers::log(&Fixed::from_integer(10), &x[0]),
             },
         ),
         real(
@@ -427,9 +427,9 @@ pub(super) fn functions() -> Vec<Scalar> {
             _ => Ok(Value::Int4(0)),
         }),
         Scalar::new("trim_scale", 1..=1, SqlType::Numeric(None), |call, args| match &args[0] {
-            Value::Numeric(unscaled, own) => {
+            Value::Numeric(unscaled, own_scale) => {
                 let scale = scale_of(call.result);
-                fit(rescale(*unscaled, *own, scale)).map(|unscaled| Value::Numeric(unscaled, scale))
+                fit(rescale(*unscaled, *own_scale, scale)).map(|unscaled| Value::Numeric(unscaled, scale))
             }
             other => Ok(other.clone()),
         })

@@ -4,8 +4,8 @@
 //! statement fails with PostgreSQL's error; operands that no operator of PostgreSQL takes together are refused (42883) instead of
 //! being turned into text or numbers silently.
 
-use super::numeric::{is_product_too_fine, scale_of_small_quotient};
-use super::regular::translate as regular_expression;
+use super::numeric::{product_exceeds_max_scale, scale_of_small_quotient};
+use super::regexp::translate as regular_expression;
 use super::scalar::Scalar;
 use crate::pg::{casts, unknown};
 use atoll_model::{Error, ErrorKind, SqlType};
@@ -257,7 +257,7 @@ fn typed(
                         let scale = scale.map(|scale| lit(i16::from(scale)));
                         return planned(call("atoll_div", [left, right].into_iter().chain(scale).collect()));
                     }
-                    if op == Op::Multiply && is_product_too_fine(&l, &r) {
+                    if op == Op::Multiply && product_exceeds_max_scale(&l, &r) {
                         return planned(call("atoll_mul", vec![left, right]));
                     }
                     if op == Op::Modulo && (is_float(&l) || is_float(&r)) {
@@ -386,7 +386,7 @@ pub(super) fn function(name: &'static str) -> Arc<ScalarUDF> {
             .into_iter()
             .chain(super::datetime::functions())
             .chain(super::numeric::functions())
-            .chain(super::regular::functions())
+            .chain(super::regexp::functions())
             .chain(super::inet::functions())
             .collect();
         all.into_iter().map(|f| Arc::new(f.into())).collect()

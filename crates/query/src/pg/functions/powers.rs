@@ -41,12 +41,11 @@ impl Fixed {
     /// # Errors
     /// `Internal` for a scale that no numeric can have.
     pub(super) fn new(unscaled: i128, scale: i8) -> Result<Fixed> {
-        let behind =
-            u32::try_from(scale).ok().and_then(|scale| DIGITS.checked_sub(scale)).ok_or_else(negative_scale)?;
-        Ok(Fixed(BigInt::from(unscaled) * ten(behind)))
+        let shift = u32::try_from(scale).ok().and_then(|scale| DIGITS.checked_sub(scale)).ok_or_else(negative_scale)?;
+        Ok(Fixed(BigInt::from(unscaled) * ten(shift)))
     }
 
-    pub(super) fn whole(value: i32) -> Fixed {
+    pub(super) fn from_integer(value: i32) -> Fixed {
         Fixed(&*UNIT * value)
     }
 
@@ -59,7 +58,7 @@ impl Fixed {
     }
 
     /// Returns the number as an integer, if it has no fractional part.
-    pub(super) fn to_whole(&self) -> Option<BigInt> {
+    pub(super) fn to_integer(&self) -> Option<BigInt> {
         let is_whole = (&self.0 % &*UNIT).sign() == Sign::NoSign;
         is_whole.then(|| &self.0 / &*UNIT)
     }
@@ -78,7 +77,7 @@ impl Fixed {
     }
 
     /// Divides by `other`, which must not be zero.
-    fn over(&self, other: &Fixed) -> Fixed {
+    fn divided_by(&self, other: &Fixed) -> Fixed {
         Fixed(&self.0 * &*UNIT / &other.0)
     }
 
@@ -163,11 +162,11 @@ pub(super) fn ln(x: &Fixed) -> Result<Fixed> {
 /// # Errors
 /// 22003 on overflow.
 pub(super) fn exp(x: &Fixed) -> Result<Fixed> {
-    if *x > Fixed::whole(LARGEST_EXPONENT) {
+    if *x > Fixed::from_integer(LARGEST_EXPONENT) {
         return Err(out_of_range());
     }
     // Any smaller exponent yields zero at every scale.
-    let x = x.max(&Fixed::whole(-LARGEST_EXPONENT)).to_binary();
+    let x = x.max(&Fixed::from_integer(-LARGEST_EXPONENT)).to_binary();
     // e^x = e^r · 2^k, with r close to 0.
     let k = i32::try_from(&x / &*LN_2).map_err(|_| out_of_range())?;
     let r = x - &*LN_2 * k;
@@ -190,7 +189,7 @@ pub(super) fn exp(x: &Fixed) -> Result<Fixed> {
 /// 2201E if an argument is not positive, or 22012 for base 1.
 pub(super) fn log(base: &Fixed, x: &Fixed) -> Result<Fixed> {
     let (base, x) = (ln(base)?, ln(x)?);
-    if base.is_zero() { Err(by_zero()) } else { Ok(x.over(&base)) }
+    if base.is_zero() { Err(by_zero()) } else { Ok(x.divided_by(&base)) }
 }
 
 /// Raises `base` to the power `exponent`.
@@ -198,26 +197,26 @@ pub(super) fn log(base: &Fixed, x: &Fixed) -> Result<Fixed> {
 /// # Errors
 /// 2201F if the result is undefined or complex, or 22003 on overflow.
 pub(super) fn power(base: &Fixed, exponent: &Fixed) -> Result<Fixed> {
-    let invalid = |why: &'static str| Err(Error::new(ErrorKind::InvalidPower, why));
+    let invalid = |message: &'static str| Err(Error::new(ErrorKind::InvalidPower, message));
     if base.is_zero() && exponent.is_negative() {
         return invalid("zero raised to a negative power is undefined");
     }
     if base.is_zero() && !exponent.is_zero() {
         return Ok(base.clone());
     }
-    let (size, whole) = (Fixed(base.0.magnitude().clone().into()), exponent.to_whole());
+    let (size, whole) = (Fixed(base.0.magnitude().clone().into()), exponent.to_integer());
     if base.is_negative() && whole.is_none() {
         return invalid("a negative number raised to a non-integer power yields a complex result");
     }
-    let few = whole.as_ref().and_then(|n| i32::try_from(n).ok()).filter(|n| n.unsigned_abs() <= 38);
-    let result = match few {
+    let small_exponent = whole.as_ref().and_then(|n| i32::try_from(n).ok()).filter(|n| n.unsigned_abs() <= 38);
+    let result = match small_exponent {
         // Multiply exactly. Only small integer powers can fall exactly on a rounding tie, which a logarithm would miss.
         Some(n) => {
             // Keep the product nonzero, so that it can be used as a divisor.
-            let least = Fixed(1.into());
-            let product =
-                (0..n.unsigned_abs()).fold(Fixed::whole(1), |product, _| product.times(&size).max(least.clone()));
-            if n < 0 { Fixed::whole(1).over(&product) } else { product }
+            let epsilon = Fixed(1.into());
+            let product = (0..n.unsigned_abs())
+                .fold(Fixed::from_integer(1), |product, _| product.times(&size).max(epsilon.clone()));
+            if n < 0 { Fixed::from_integer(1).divided_by(&product) } else { product }
         }
         None => exp(&ln(&size)?.times(exponent))?,
     };
@@ -245,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn as_postgresql_15_rounded_to_twenty_digits() -> Result<()> {
+    fn results_match_postgresql_15_at_scale_20() -> Result<()> {
         for (value, expected) in [
             (sqrt(&number("2")?), "1.41421356237309504880"),
             (sqrt(&number("0.0002")?), "0.01414213562373095049"),

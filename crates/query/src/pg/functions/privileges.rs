@@ -5,37 +5,37 @@
 
 use super::definitions as def;
 use super::scalar::{Scalar, integer, text};
-use super::system::{of, relation_oid};
+use super::system::{catalog_function, relation_oid};
 use crate::privileges::{Identity, show};
 use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Privileges, RelationId, Result, Securable, SqlType, Value};
 use std::sync::Arc;
 
 /// The object of a privilege inquiry.
-enum About {
+enum PrivilegeTarget {
     Object(Securable),
     /// A system table, which every role can read.
     System,
 }
 
-pub(super) fn functions(catalog: &Arc<Catalog>, who: &Identity) -> Vec<Scalar> {
+pub(super) fn functions(catalog: &Arc<Catalog>, identity: &Identity) -> Vec<Scalar> {
     let on_relation =
         |name: &'static str, arity: std::ops::RangeInclusive<usize>, possible: Privileges, column: bool| {
-            let current = who.current_user.clone();
-            of(catalog, name, arity, SqlType::Bool, move |catalog, args| {
+            let current = identity.current_user.clone();
+            catalog_function(catalog, name, arity, SqlType::Bool, move |catalog, args| {
                 let (user, rest) = user(catalog, &current, args, if column { 3 } else { 2 })?;
-                let Some(about) = relation(catalog, &rest[0])? else { return Ok(Value::Null) };
-                answer(catalog, user.as_deref(), &about, possible, text(&rest[rest.len() - 1]))
+                let Some(target) = relation(catalog, &rest[0])? else { return Ok(Value::Null) };
+                has_privilege(catalog, user.as_deref(), &target, possible, text(&rest[rest.len() - 1]))
             })
         };
-    let columns = Privileges::SELECT.and(Privileges::INSERT).and(Privileges::UPDATE).and(Privileges::REFERENCES);
-    let mut made = vec![
+    let columns = Privileges::SELECT.union(Privileges::INSERT).union(Privileges::UPDATE).union(Privileges::REFERENCES);
+    let mut functions = vec![
         on_relation("has_table_privilege", 2..=3, Privileges::TABLE, false),
         on_relation("has_any_column_privilege", 2..=3, columns, false),
         on_relation("has_column_privilege", 3..=4, columns, true),
         on_relation("has_sequence_privilege", 2..=3, Privileges::SEQUENCE, false),
     ];
-    let current = who.current_user.clone();
-    made.push(of(catalog, "has_schema_privilege", 2..=3, SqlType::Bool, move |catalog, args| {
+    let current = identity.current_user.clone();
+    functions.push(catalog_function(catalog, "has_schema_privilege", 2..=3, SqlType::Bool, move |catalog, args| {
         let (user, rest) = user(catalog, &current, args, 2)?;
         let public = match &rest[0] {
             Value::Text(name) => {
@@ -48,15 +48,15 @@ pub(super) fn functions(catalog: &Arc<Catalog>, who: &Identity) -> Vec<Scalar> {
             oid => integer(oid) == def::PUBLIC,
         };
         if public {
-            let about = About::Object(Securable::Schema);
-            return answer(catalog, user.as_deref(), &about, Privileges::SCHEMA, text(&rest[1]));
+            let target = PrivilegeTarget::Object(Securable::Schema);
+            return has_privilege(catalog, user.as_deref(), &target, Privileges::SCHEMA, text(&rest[1]));
         }
-        let wanted = show::named(Privileges::SCHEMA, text(&rest[1]))?;
+        let wanted = show::parse_privileges(Privileges::SCHEMA, text(&rest[1]))?;
         let superuser = user.is_some_and(|u| catalog.is_superuser(&u));
         Ok(Value::Bool(superuser || wanted.contains(&(Privileges::USAGE, false))))
     }));
-    let current = who.current_user.clone();
-    made.push(of(catalog, "pg_has_role", 2..=3, SqlType::Bool, move |catalog, args| {
+    let current = identity.current_user.clone();
+    functions.push(catalog_function(catalog, "pg_has_role", 2..=3, SqlType::Bool, move |catalog, args| {
         let (user, rest) = user(catalog, &current, args, 2)?;
         let user = user.unwrap_or_default();
         let other = role(catalog, &rest[0])?;
@@ -64,11 +64,11 @@ pub(super) fn functions(catalog: &Arc<Catalog>, who: &Identity) -> Vec<Scalar> {
         for word in text(&rest[1]).split(',') {
             any |= match word.trim().to_ascii_uppercase().as_str() {
                 "MEMBER" => catalog.is_member(&user, &other),
-                "USAGE" => catalog.acts_for(&user, &other),
+                "USAGE" => catalog.has_privileges_of_role(&user, &other),
                 "MEMBER WITH GRANT OPTION"
                 | "MEMBER WITH ADMIN OPTION"
                 | "USAGE WITH GRANT OPTION"
-                | "USAGE WITH ADMIN OPTION" => catalog.may_give_membership(&user, &other),
+                | "USAGE WITH ADMIN OPTION" => catalog.can_grant_membership(&user, &other),
                 _ => {
                     return Err(Error::new(
                         ErrorKind::InvalidParameterValue,
@@ -79,7 +79,7 @@ pub(super) fn functions(catalog: &Arc<Catalog>, who: &Identity) -> Vec<Scalar> {
         }
         Ok(Value::Bool(any))
     }));
-    made
+    functions
 }
 
 /// Returns the role to check and the remaining arguments. If there are only `rest` arguments, the role is the current
@@ -105,28 +105,34 @@ fn role(catalog: &Catalog, value: &Value) -> Result<String> {
 }
 
 /// Resolves a relation by name or OID. Returns `None` for an unknown OID.
-fn relation(catalog: &Catalog, value: &Value) -> Result<Option<About>> {
+fn relation(catalog: &Catalog, value: &Value) -> Result<Option<PrivilegeTarget>> {
     let oid = match value {
         Value::Text(name) => relation_oid(catalog, name)?,
         oid => integer(oid),
     };
     if crate::pg::catalogs::system_name(oid).is_some() {
-        return Ok(Some(About::System));
+        return Ok(Some(PrivilegeTarget::System));
     }
     let Ok(id) = u32::try_from(oid) else { return Ok(None) };
     let own = RelationId(id);
     if catalog.has_relation(own) {
-        return Ok(Some(About::Object(Securable::Relation(own))));
+        return Ok(Some(PrivilegeTarget::Object(Securable::Relation(own))));
     }
     // A fragment has the privileges of its table.
-    Ok(catalog.fragment_by_id(FragmentId(id)).map(|(table, _)| About::Object(Securable::Relation(table.id))))
+    Ok(catalog.fragment_by_id(FragmentId(id)).map(|(table, _)| PrivilegeTarget::Object(Securable::Relation(table.id))))
 }
 
-fn answer(catalog: &Catalog, user: Option<&str>, about: &About, possible: Privileges, text: &str) -> Result<Value> {
-    let has = match about {
-        About::Object(object) => show::has_any(catalog, user, *object, possible, text)?,
-        About::System => {
-            let wanted = show::named(possible, text)?;
+fn has_privilege(
+    catalog: &Catalog,
+    user: Option<&str>,
+    target: &PrivilegeTarget,
+    possible: Privileges,
+    text: &str,
+) -> Result<Value> {
+    let has = match target {
+        PrivilegeTarget::Object(object) => show::has_any(catalog, user, *object, possible, text)?,
+        PrivilegeTarget::System => {
+            let wanted = show::parse_privileges(possible, text)?;
             user.is_some_and(|u| catalog.is_superuser(u)) || wanted.contains(&(Privileges::SELECT, false))
         }
     };

@@ -207,7 +207,7 @@ impl ScalarUDFImpl for Scalar {
     }
 }
 
-/// Converts an array to values. Intervals use the representation of [`of_interval`].
+/// Converts an array to values. Intervals use the representation of [`interval_value`].
 ///
 /// # Errors
 /// `CannotCoerce`.
@@ -229,26 +229,26 @@ pub fn array_of(ty: &SqlType, values: Vec<Value>) -> Result<ArrayRef> {
     Ok(rows::to_batch(&schema, std::slice::from_ref(ty), &rows)?.column(0).clone())
 }
 
-/// Converts argument arrays to rows. Intervals use the representation of [`of_interval`].
+/// Converts argument arrays to rows. Intervals use the representation of [`interval_value`].
 fn input(arrays: &[ArrayRef], types: &[SqlType]) -> Result<Vec<Row>> {
     let mut arrays = arrays.to_vec();
     let mut spans = vec![];
-    let mut carried = types.to_vec();
+    let mut row_types = types.to_vec();
     for (at, ty) in types.iter().enumerate().filter(|(_, t)| **t == SqlType::Interval) {
-        let array = rows::as_carried(&arrays[at], ty)?;
+        let array = rows::cast_to_sql_type(&arrays[at], ty)?;
         arrays[at] = Arc::new(NullArray::new(array.len()));
-        carried[at] = SqlType::Text;
+        row_types[at] = SqlType::Text;
         spans.push((at, array));
     }
     let fields: Vec<Field> =
         arrays.iter().enumerate().map(|(i, a)| Field::new(i.to_string(), a.data_type().clone(), true)).collect();
     let batch = RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)
         .map_err(|e| Error::internal(format!("could not build a batch of function arguments: {e}")))?;
-    let mut rows = rows::from_batch(&batch, &carried)?;
+    let mut rows = rows::from_batch(&batch, &row_types)?;
     for (at, array) in spans {
         let Some(array) = array.as_primitive_opt::<IntervalMonthDayNanoType>() else { continue };
         for (row, span) in rows.iter_mut().zip(array) {
-            row[at] = span.map_or(Value::Null, |v| of_interval(from_arrow(v)));
+            row[at] = span.map_or(Value::Null, |v| interval_value(from_arrow(v)));
         }
     }
     Ok(rows)
@@ -265,11 +265,11 @@ pub fn to_arrow(v: Interval) -> IntervalMonthDayNano {
 }
 
 /// Represents an interval as an array of its fields, because [`Value`] has no interval variant.
-pub fn of_interval(v: Interval) -> Value {
+pub fn interval_value(v: Interval) -> Value {
     Value::Array(vec![Value::Int4(v.months), Value::Int4(v.days), Value::Int8(v.micros)])
 }
 
-/// Decodes an interval that was encoded by [`of_interval`].
+/// Decodes an interval that was encoded by [`interval_value`].
 pub fn interval(value: &Value) -> Option<Interval> {
     match value {
         Value::Array(parts) => match parts.as_slice() {
@@ -286,7 +286,7 @@ pub fn interval(value: &Value) -> Option<Interval> {
 ///
 /// # Errors
 /// Any error from `f`.
-pub fn each(array: &Value, f: impl Fn(&Value) -> Result<Value>) -> Result<Value> {
+pub fn map_elements(array: &Value, f: impl Fn(&Value) -> Result<Value>) -> Result<Value> {
     let Value::Array(items) = array else { return Err(Error::internal("expected an array value")) };
     items
         .iter()
@@ -304,7 +304,7 @@ pub fn text(value: &Value) -> &str {
 }
 
 /// Formats any value as text in the time zone `zone`.
-pub fn shown(ty: &SqlType, value: &Value, zone: &Zone) -> String {
+pub fn format_value(ty: &SqlType, value: &Value, zone: &Zone) -> String {
     if let (SqlType::Interval, Some(span)) = (ty, interval(value)) {
         return span.to_string();
     }

@@ -53,18 +53,18 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// Returns the rows of `atoll.history`.
     fn history(&self) -> Vec<Row>;
     /// Returns this node's request statistics for an endpoint.
-    fn requests_to(&self, endpoint: RelationId) -> Totals;
+    fn endpoint_stats(&self, endpoint: RelationId) -> Totals;
     /// Returns the numbers of statements on this node that have read and written a replica.
-    fn uses_of(&self, fragment: FragmentId, site: SiteId) -> [u64; 2];
+    fn replica_usage(&self, fragment: FragmentId, site: SiteId) -> [u64; 2];
     /// Returns the rows of `atoll.cached_answers`.
-    fn cached_answers(&self) -> Vec<Row>;
+    fn cached_results(&self) -> Vec<Row>;
     /// Implements `atoll.locate(…)`. May block.
     fn locate(&self, table: &str, key: &[&str]) -> Result<Option<String>>;
     /// Implements `pg_stat_statements_reset()`.
     ///
     /// # Errors
     /// `InsufficientPrivilege`.
-    fn forget_statements(&self) -> Result<()>;
+    fn reset_statement_stats(&self) -> Result<()>;
     /// Returns the row of `atoll.cache`.
     fn cache(&self) -> Row;
     /// Implements `atoll.clear_cache()`.
@@ -74,7 +74,7 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn clear_cache(&self) -> Result<()>;
     /// Returns the last error of the job identified by `table`, if this node has recorded one and the session may see
     /// it.
-    fn trouble_of(&self, table: RelationId) -> Option<String>;
+    fn job_error(&self, table: RelationId) -> Option<String>;
     /// Returns the size in bytes of one replica of a fragment.
     fn fragment_bytes(&self, table: &Table, fragment: FragmentId) -> u64;
     /// Implements `nextval(…)`. May block.
@@ -113,7 +113,7 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
 #[derive(Clone, Debug, Default)]
 pub struct SessionHooks(pub Option<Arc<dyn SessionAccess>>);
 
-crate::carried::carried!(SessionHooks, "atoll_session");
+crate::config_extension::impl_config_extension!(SessionHooks, "atoll_session");
 
 pub(super) fn hooks<'c>(call: &'c Call<'_>) -> Result<&'c Arc<dyn SessionAccess>> {
     call.options
@@ -124,7 +124,7 @@ pub(super) fn hooks<'c>(call: &'c Call<'_>) -> Result<&'c Arc<dyn SessionAccess>
 }
 
 /// The functions that depend on the session.
-const ASKING: [&str; 30] = [
+const SESSION_FUNCTIONS: [&str; 30] = [
     "pg_cancel_backend",
     "pg_stat_statements_reset",
     "atoll.resolve_transaction",
@@ -159,7 +159,7 @@ const ASKING: [&str; 30] = [
 ];
 
 /// The system views whose rows depend on the session.
-const OF_SESSION: [&str; 17] = [
+const SESSION_VIEWS: [&str; 17] = [
     "pg_settings",
     "pg_prepared_statements",
     "pg_cursors",
@@ -180,30 +180,30 @@ const OF_SESSION: [&str; 17] = [
 ];
 
 /// Returns true if an expression calls a session-dependent function outside its subqueries.
-pub fn expression_asks_session(expr: &Expr) -> bool {
+pub fn expression_depends_on_session(expr: &Expr) -> bool {
     expr.exists(|e| {
-        Ok(matches!(e, Expr::ScalarFunction(f) if ASKING.contains(&f.name()) || advisory::NAMES.contains(&f.name())))
+        Ok(matches!(e, Expr::ScalarFunction(f) if SESSION_FUNCTIONS.contains(&f.name()) || advisory::NAMES.contains(&f.name())))
     })
     .unwrap_or(true)
 }
 
 /// Returns true if a plan uses a session-dependent function or system view.
-pub fn plan_asks_session(plan: &LogicalPlan) -> bool {
-    let mut asks = false;
+pub fn plan_depends_on_session(plan: &LogicalPlan) -> bool {
+    let mut depends = false;
     let walked = plan.apply_with_subqueries(|node| {
-        asks |= matches!(node, LogicalPlan::TableScan(s) if OF_SESSION.contains(&s.table_name.table()) && crate::pg::catalogs::is_system(s));
+        depends |= matches!(node, LogicalPlan::TableScan(s) if SESSION_VIEWS.contains(&s.table_name.table()) && crate::pg::catalogs::is_system(s));
         node.apply_expressions(|expr| {
-            asks |= expression_asks_session(expr);
+            depends |= expression_depends_on_session(expr);
             Ok(TreeNodeRecursion::Continue)
         })
     });
-    asks || walked.is_err()
+    depends || walked.is_err()
 }
 
 /// The version string that clients use for feature detection.
 pub const VERSION: &str = "PostgreSQL 15.0 (Atoll)";
 
-pub(super) fn functions(catalog: &Arc<Catalog>, who: &Identity) -> Vec<Scalar> {
+pub(super) fn functions(catalog: &Arc<Catalog>, identity: &Identity) -> Vec<Scalar> {
     let constant = |name, value: String| {
         Scalar::new(name, 0..=0, SqlType::Text, move |_, _| Ok(Value::Text(value.clone()))).stable()
     };
@@ -215,16 +215,16 @@ pub(super) fn functions(catalog: &Arc<Catalog>, who: &Identity) -> Vec<Scalar> {
     };
     let date = |name| {
         Scalar::new(name, 0..=0, SqlType::Date, |call, _| {
-            let days = call.zone().local(hooks(call)?.transaction_start()).div_euclid(86_400_000_000);
+            let days = call.zone().to_local(hooks(call)?.transaction_start()).div_euclid(86_400_000_000);
             Ok(Value::Date(i32::try_from(days).unwrap_or(i32::MAX)))
         })
         .stable()
     };
     let schemas = SqlType::Array(Box::new(SqlType::Text));
-    let mut made = vec![
+    let mut functions = vec![
         constant("version", VERSION.into()),
-        constant("current_user", who.current_user.to_string()),
-        constant("session_user", who.session_user.to_string()),
+        constant("current_user", identity.current_user.to_string()),
+        constant("session_user", identity.session_user.to_string()),
         constant("current_database", "atoll".into()),
         constant("current_schema", "public".into()),
         Scalar::new("current_schemas", 1..=1, schemas, |_, args| {
@@ -242,7 +242,7 @@ pub(super) fn functions(catalog: &Arc<Catalog>, who: &Identity) -> Vec<Scalar> {
         })
         .volatile(),
         Scalar::new("pg_stat_statements_reset", 0..=0, SqlType::Text, |call, _| {
-            hooks(call)?.forget_statements()?;
+            hooks(call)?.reset_statement_stats()?;
             Ok(Value::Text(String::new()))
         })
         .volatile(),
@@ -274,7 +274,7 @@ pub(super) fn functions(catalog: &Arc<Catalog>, who: &Identity) -> Vec<Scalar> {
         began("transaction_timestamp"),
         began("statement_timestamp"),
         Scalar::new("localtimestamp", 0..=0, SqlType::Timestamp(None), |call, _| {
-            Ok(Value::Timestamp(call.zone().local(hooks(call)?.transaction_start())))
+            Ok(Value::Timestamp(call.zone().to_local(hooks(call)?.transaction_start())))
         })
         .stable(),
         date("current_date"),
@@ -307,7 +307,7 @@ pub(super) fn functions(catalog: &Arc<Catalog>, who: &Identity) -> Vec<Scalar> {
         .volatile(),
         Scalar::new("lastval", 0..=0, SqlType::Int8, |call, _| Ok(Value::Int8(hooks(call)?.last_value()?))).volatile(),
     ];
-    made.push(
+    functions.push(
         Scalar::new("atoll.resolve_transaction", 2..=2, SqlType::Int8, |call, args| {
             let commit = match text(&args[1]) {
                 "commit" => true,
@@ -329,21 +329,21 @@ pub(super) fn functions(catalog: &Arc<Catalog>, who: &Identity) -> Vec<Scalar> {
         move |args: &[Value]| sequence(&catalog, &args[0])
     };
     let find = sequences(catalog);
-    made.push(
+    functions.push(
         Scalar::new("nextval", 1..=1, SqlType::Int8, move |call, args| {
             Ok(Value::Int8(hooks(call)?.next_value(find(args)?.as_ref())?))
         })
         .volatile(),
     );
     let find = sequences(catalog);
-    made.push(
+    functions.push(
         Scalar::new("currval", 1..=1, SqlType::Int8, move |call, args| {
             Ok(Value::Int8(hooks(call)?.current_value(find(args)?.as_ref())?))
         })
         .volatile(),
     );
     let find = sequences(catalog);
-    made.push(
+    functions.push(
         Scalar::new("setval", 2..=3, SqlType::Int8, move |call, args| {
             let value = integer(&args[1]);
             hooks(call)?.set_value(find(args)?.as_ref(), value, args.get(2) != Some(&Value::Bool(false)))?;
@@ -351,7 +351,7 @@ pub(super) fn functions(catalog: &Arc<Catalog>, who: &Identity) -> Vec<Scalar> {
         })
         .volatile(),
     );
-    made
+    functions
 }
 
 /// Looks up a sequence by name or OID.

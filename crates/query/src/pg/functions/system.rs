@@ -15,7 +15,7 @@ pub(super) fn functions(catalog: &Arc<Catalog>) -> Vec<Scalar> {
 }
 
 /// Resolves an OID or name to a table, and to one of its fragments if it names a fragment.
-fn stored<'c>(catalog: &'c Catalog, value: &Value) -> Result<Option<(&'c Table, Option<FragmentId>)>> {
+fn resolve_table<'c>(catalog: &'c Catalog, value: &Value) -> Result<Option<(&'c Table, Option<FragmentId>)>> {
     let oid = match value {
         Value::Text(name) => relation_oid(catalog, name)?,
         oid => integer(oid),
@@ -42,7 +42,7 @@ fn sizes(catalog: &Arc<Catalog>) -> Vec<Scalar> {
         let counted = name != "pg_indexes_size";
         made.push(
             Scalar::new(name, arity, SqlType::Int8, move |call, args| {
-                let Some((table, fragment)) = stored(&catalog, &args[0])? else { return Ok(Value::Int8(0)) };
+                let Some((table, fragment)) = resolve_table(&catalog, &args[0])? else { return Ok(Value::Int8(0)) };
                 let hooks = super::session::hooks(call)?;
                 let bytes: u64 = table
                     .fragments
@@ -66,7 +66,7 @@ fn sizes(catalog: &Arc<Catalog>) -> Vec<Scalar> {
                 });
                 // Data allocated to a replica group is stored on its members.
                 let is_there =
-                    |at: &SiteId| site.is_some_and(|s| s.id == *at || catalog.stored_at(*at).contains(&s.id));
+                    |at: &SiteId| site.is_some_and(|s| s.id == *at || catalog.storage_sites(*at).contains(&s.id));
                 let everywhere = name == "pg_database_size";
                 let bytes: u64 = catalog
                     .tables
@@ -88,7 +88,7 @@ fn sizes(catalog: &Arc<Catalog>) -> Vec<Scalar> {
                 Value::Text(name) => relation_oid(&ancestors, name)?,
                 oid => integer(oid),
             };
-            Ok(Value::Array(match stored(&ancestors, &Value::Int8(oid))? {
+            Ok(Value::Array(match resolve_table(&ancestors, &Value::Int8(oid))? {
                 Some((table, Some(_))) => vec![Value::Int8(oid), Value::Int8(i64::from(table.id.0))],
                 Some((table, None)) if def::is_declared(&ancestors, table) => vec![Value::Int8(oid)],
                 _ => vec![],
@@ -100,7 +100,7 @@ fn sizes(catalog: &Arc<Catalog>) -> Vec<Scalar> {
 }
 
 /// Defines a stable function that reads the catalog.
-pub(super) fn of(
+pub(super) fn catalog_function(
     catalog: &Arc<Catalog>,
     name: &'static str,
     arity: std::ops::RangeInclusive<usize>,
@@ -124,45 +124,45 @@ fn by_oid(catalog: &Arc<Catalog>) -> Vec<Scalar> {
         })
     };
     vec![
-        of(catalog, "atoll_regclass", 1..=1, SqlType::Int8, |catalog, args| match &args[0] {
+        catalog_function(catalog, "atoll_regclass", 1..=1, SqlType::Int8, |catalog, args| match &args[0] {
             Value::Text(name) => relation_oid(catalog, name).map(Value::Int8),
             oid => Ok(Value::Text(relation_name(catalog, integer(oid)))),
         })
         .returning(regclass),
-        of(catalog, "atoll_regclass_oid", 1..=1, SqlType::Int8, |catalog, args| match &args[0] {
+        catalog_function(catalog, "atoll_regclass_oid", 1..=1, SqlType::Int8, |catalog, args| match &args[0] {
             Value::Text(name) => relation_oid(catalog, name).map(Value::Int8),
             oid => Ok(Value::Int8(integer(oid))),
         }),
-        of(catalog, "atoll_regclass_text", 1..=1, SqlType::Text, |catalog, args| {
+        catalog_function(catalog, "atoll_regclass_text", 1..=1, SqlType::Text, |catalog, args| {
             let oid = match &args[0] {
                 Value::Text(name) => relation_oid(catalog, name)?,
                 oid => integer(oid),
             };
             Ok(Value::Text(relation_name(catalog, oid)))
         }),
-        of(catalog, "atoll_regrole_oid", 1..=1, SqlType::Int8, |catalog, args| match &args[0] {
+        catalog_function(catalog, "atoll_regrole_oid", 1..=1, SqlType::Int8, |catalog, args| match &args[0] {
             Value::Text(name) => Ok(Value::Int8(def::role_oid(catalog, &last_name(name)))),
             oid => Ok(Value::Int8(integer(oid))),
         }),
-        of(catalog, "atoll_regrole_text", 1..=1, SqlType::Text, |catalog, args| match &args[0] {
+        catalog_function(catalog, "atoll_regrole_text", 1..=1, SqlType::Text, |catalog, args| match &args[0] {
             Value::Text(name) => Ok(Value::Text(last_name(name))),
             oid => Ok(Value::Text(role(catalog, integer(oid)))),
         }),
-        of(catalog, "to_regclass", 1..=1, SqlType::Int8, |catalog, args| {
+        catalog_function(catalog, "to_regclass", 1..=1, SqlType::Int8, |catalog, args| {
             let plain = last_name(text(&args[0]));
             Ok(def::oid_of(catalog, &plain)
                 .or_else(|| crate::pg::catalogs::system_oid(&plain))
                 .map_or(Value::Null, Value::Int8))
         }),
-        of(catalog, "atoll_regrole", 1..=1, SqlType::Int8, |catalog, args| match &args[0] {
+        catalog_function(catalog, "atoll_regrole", 1..=1, SqlType::Int8, |catalog, args| match &args[0] {
             Value::Text(name) => Ok(Value::Int8(def::role_oid(catalog, &last_name(name)))),
             oid => Ok(Value::Text(role(catalog, integer(oid)))),
         })
         .returning(regclass),
-        of(catalog, "pg_get_userbyid", 1..=1, SqlType::Text, |catalog, args| {
+        catalog_function(catalog, "pg_get_userbyid", 1..=1, SqlType::Text, |catalog, args| {
             Ok(Value::Text(role(catalog, integer(&args[0]))))
         }),
-        of(catalog, "pg_get_indexdef", 1..=3, SqlType::Text, |catalog, args| {
+        catalog_function(catalog, "pg_get_indexdef", 1..=3, SqlType::Text, |catalog, args| {
             let Some((table, index)) = def::index_of(catalog, integer(&args[0])) else { return Ok(Value::Null) };
             if let Some(column) = args.get(1).map(integer).filter(|c| *c > 0) {
                 let columns = index.map_or(&table.key, |i| &i.columns);
@@ -173,7 +173,7 @@ fn by_oid(catalog: &Arc<Catalog>) -> Vec<Scalar> {
             }
             Ok(Value::Text(def::index_definition(table, index, args.get(2) == Some(&Value::Bool(true)))))
         }),
-        of(catalog, "pg_get_constraintdef", 1..=2, SqlType::Text, |catalog, args| {
+        catalog_function(catalog, "pg_get_constraintdef", 1..=2, SqlType::Text, |catalog, args| {
             let oid = integer(&args[0]);
             for table in catalog.tables.values() {
                 for (at, constraint) in def::constraints(table).iter().enumerate() {
@@ -185,20 +185,20 @@ fn by_oid(catalog: &Arc<Catalog>) -> Vec<Scalar> {
             }
             Ok(Value::Null)
         }),
-        of(catalog, "pg_get_viewdef", 1..=2, SqlType::Text, |catalog, args| {
+        catalog_function(catalog, "pg_get_viewdef", 1..=2, SqlType::Text, |catalog, args| {
             let view = match &args[0] {
                 Value::Text(name) => catalog.view(&last_name(name)),
                 oid => u32::try_from(integer(oid)).ok().and_then(|id| catalog.views.get(&RelationId(id))),
             };
             Ok(optional(view.map(|v| format!(" {};", v.query))))
         }),
-        of(catalog, "pg_get_partkeydef", 1..=1, SqlType::Text, |catalog, args| {
+        catalog_function(catalog, "pg_get_partkeydef", 1..=1, SqlType::Text, |catalog, args| {
             let table = u32::try_from(integer(&args[0])).ok().and_then(|id| catalog.tables.get(&RelationId(id)));
             // As in `pg_class.relkind`, a table without explicitly declared fragments is shown as an ordinary table.
             let partitioned = table.filter(|t| def::is_declared(catalog, t));
             Ok(optional(partitioned.and_then(|t| def::partition_key(t))))
         }),
-        of(catalog, "pg_get_serial_sequence", 2..=2, SqlType::Text, |catalog, args| {
+        catalog_function(catalog, "pg_get_serial_sequence", 2..=2, SqlType::Text, |catalog, args| {
             let table = catalog.table(&last_name(text(&args[0])));
             let sequence = table.and_then(|t| {
                 let column = t.columns.iter().find(|c| c.name == text(&args[1]))?;
@@ -425,7 +425,7 @@ fn plain() -> Vec<Scalar> {
         .with_nulls(),
         Scalar::new("quote_ident", 1..=1, SqlType::Text, |_, args| Ok(Value::Text(def::quote_ident(text(&args[0]))))),
         Scalar::new("quote_literal", 1..=1, SqlType::Text, |call, args| {
-            let shown = super::scalar::shown(&call.types[0], &args[0], call.zone());
+            let shown = super::scalar::format_value(&call.types[0], &args[0], call.zone());
             let escaped = shown.replace('\'', "''");
             Ok(Value::Text(if shown.contains('\\') {
                 format!("E'{}'", escaped.replace('\\', "\\\\"))

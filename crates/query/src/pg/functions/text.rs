@@ -1,6 +1,6 @@
 //! Text and formatting functions.
 
-use super::scalar::{Call, Scalar, shown, text};
+use super::scalar::{Call, Scalar, format_value, text};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, check_value_size};
 
 pub(super) fn functions() -> Vec<Scalar> {
@@ -49,13 +49,15 @@ pub(super) fn functions() -> Vec<Scalar> {
                             "null values cannot be formatted as an SQL identifier",
                         ));
                     }
-                    ('I', value) => out.push_str(&super::definitions::quote_ident(&shown(ty, value, call.zone()))),
+                    ('I', value) => {
+                        out.push_str(&super::definitions::quote_ident(&format_value(ty, value, call.zone())))
+                    }
                     ('L', value) => {
                         out.push('\'');
-                        out.push_str(&shown(ty, value, call.zone()).replace('\'', "''"));
+                        out.push_str(&format_value(ty, value, call.zone()).replace('\'', "''"));
                         out.push('\'');
                     }
-                    (_, value) => out.push_str(&shown(ty, value, call.zone())),
+                    (_, value) => out.push_str(&format_value(ty, value, call.zone())),
                 }
             }
             Ok(Value::Text(out))
@@ -66,7 +68,7 @@ pub(super) fn functions() -> Vec<Scalar> {
                 args.iter()
                     .zip(call.types)
                     .filter(|(v, _)| !v.is_null())
-                    .map(|(v, t)| shown(t, v, call.zone()))
+                    .map(|(v, t)| format_value(t, v, call.zone()))
                     .collect(),
             ))
         })
@@ -80,7 +82,7 @@ pub(super) fn functions() -> Vec<Scalar> {
                 .zip(call.types)
                 .skip(1)
                 .filter(|(v, _)| !v.is_null())
-                .map(|(v, t)| shown(t, v, call.zone()))
+                .map(|(v, t)| format_value(t, v, call.zone()))
                 .collect();
             check_value_size(parts.len().saturating_sub(1) * text(&args[0]).len())?;
             Ok(Value::Text(parts.join(text(&args[0]))))
@@ -149,7 +151,7 @@ pub(super) fn functions() -> Vec<Scalar> {
         Scalar::new("quote_nullable", 1..=1, SqlType::Text, |call, args| {
             Ok(Value::Text(match &args[0] {
                 Value::Null => "NULL".into(),
-                value => format!("'{}'", shown(&call.types[0], value, call.zone()).replace('\'', "''")),
+                value => format!("'{}'", format_value(&call.types[0], value, call.zone()).replace('\'', "''")),
             }))
         })
         .with_nulls(),
@@ -396,7 +398,7 @@ fn exact_array(call: &Call<'_>, item: &SqlType, literal: &str) -> Result<Value> 
 
 fn substring(_: &Call<'_>, args: &[Value]) -> Result<Value> {
     if matches!(args[1], Value::Text(_)) {
-        return super::regular::substring(&args[0], &args[1]);
+        return super::regexp::substring(&args[0], &args[1]);
     }
     let from = super::scalar::integer(&args[1]);
     let end = match args.get(2).map(super::scalar::integer) {

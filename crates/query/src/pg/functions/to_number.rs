@@ -49,7 +49,7 @@ const PATTERNS: [(&str, Pattern); 17] = [
 pub(super) fn read(text: &str, format: &str) -> Result<Option<String>> {
     let patterns = patterns(format)?;
     let mut reader = Reader { rest: text, patterns: &patterns, sign: None, number: String::new() };
-    patterns.iter().for_each(|pattern| reader.follow(*pattern));
+    patterns.iter().for_each(|pattern| reader.apply(*pattern));
     let whole = reader.number.split('.').next().unwrap_or_default().trim_start_matches('0');
     if whole.len() > digits(patterns.iter().take_while(|pattern| **pattern != Pattern::Point)) {
         return Err(Error::new(ErrorKind::NumericOutOfRange, "numeric field overflow"));
@@ -91,9 +91,9 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn follow(&mut self, pattern: Pattern) {
+    fn apply(&mut self, pattern: Pattern) {
         match pattern {
-            Pattern::Digit | Pattern::Point => self.place(pattern),
+            Pattern::Digit | Pattern::Point => self.read_position(pattern),
             Pattern::Separator if !self.has(Pattern::FillMode) => {
                 self.take(|c| c == ',');
             }
@@ -111,7 +111,7 @@ impl Reader<'_> {
     }
 
     /// Reads one digit position. Both patterns accept a digit or the decimal point, and an adjacent sign.
-    fn place(&mut self, pattern: Pattern) {
+    fn read_position(&mut self, pattern: Pattern) {
         self.take(|c| c == ' ');
         if self.sign.is_none() && pattern == Pattern::Digit && !self.has_digits() {
             let has_brackets = self.has(Pattern::Brackets);
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_format_says_what_counts() {
+    fn parses_numbers_by_format() {
         for (text, format, expected) in [
             ("<17.25>", "99.99PR", Ok(Some("-17.25"))),
             ("7,310.5-", "9G999D9S", Ok(Some("-7310.5"))),

@@ -5,7 +5,7 @@
 use super::statement::*;
 use super::{endpoints, grants, materialized, moves, sequences, sites, splits, topics, verify};
 use crate::syntax::fold;
-use atoll_model::{BLOBS, SYSTEM_SCHEMA};
+use atoll_model::{BLOBS_TABLE, SYSTEM_SCHEMA};
 use datafusion::sql::sqlparser::ast::{ObjectName, ObjectNamePart};
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
@@ -188,7 +188,7 @@ pub(super) fn expect(p: &mut Parser<'_>, word: &str) -> Parsed<()> {
 
 /// As [`plain_name`], where that of blobs is meant as well: of what the system keeps, it is there for all.
 pub(super) fn users_table(p: &Parser<'_>, name: &ObjectName) -> Parsed<String> {
-    if name.to_string().eq_ignore_ascii_case(BLOBS) { Ok(BLOBS.to_owned()) } else { plain_name(p, name) }
+    if name.to_string().eq_ignore_ascii_case(BLOBS_TABLE) { Ok(BLOBS_TABLE.to_owned()) } else { plain_name(p, name) }
 }
 
 /// The last part of a name whose schema, if any, is `public`.

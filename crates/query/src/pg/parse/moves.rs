@@ -4,7 +4,7 @@ use super::grammar::{Parsed, eat, expect, options, refused, skip};
 use super::statement::Statement;
 use crate::syntax::fold;
 use atoll_model::NodeId;
-use atoll_ports::cluster::RebalanceOrder;
+use atoll_ports::cluster::RebalanceRequest;
 use atoll_ports::repair::{LossScope, Repair};
 use datafusion::sql::sqlparser::parser::Parser;
 
@@ -38,7 +38,7 @@ fn wait(p: &mut Parser<'_>) -> Parsed<bool> {
 /// `REBALANCE [WITH (wait = true | false)]`
 pub(super) fn rebalance(p: &mut Parser<'_>) -> Parsed<Statement> {
     skip(p, 1);
-    Ok(Statement::Rebalance(RebalanceOrder { leaving: None, remove: false, wait: wait(p)? }))
+    Ok(Statement::Rebalance(RebalanceRequest { leaving: None, remove: false, wait: wait(p)? }))
 }
 
 /// `ADD NODE 'host:port'`, `{ DRAIN | REMOVE } NODE number [WITH (wait = true | false)]`
@@ -49,7 +49,7 @@ pub(super) fn node(p: &mut Parser<'_>, verb: &str) -> Parsed<Statement> {
     }
     let Ok(number) = u16::try_from(p.parse_literal_uint()?) else { return refused("a node's number is below 65536") };
     let (leaving, remove) = (Some(NodeId(number)), verb == "REMOVE");
-    Ok(Statement::Rebalance(RebalanceOrder { leaving, remove, wait: wait(p)? }))
+    Ok(Statement::Rebalance(RebalanceRequest { leaving, remove, wait: wait(p)? }))
 }
 
 /// `CANCEL MOVE OF FRAGMENT fragment [OF table]`

@@ -3,7 +3,7 @@
 //! Invariant: names here are already folded (lower case unless quoted), as the catalog has them.
 
 use atoll_model::{Method, Returns};
-use atoll_ports::cluster::RebalanceOrder;
+use atoll_ports::cluster::RebalanceRequest;
 use atoll_ports::repair::Repair;
 use datafusion::sql::sqlparser::ast::{self, ColumnDef, Expr, Query, TableConstraint};
 use datafusion::sql::sqlparser::tokenizer::Location;
@@ -75,7 +75,7 @@ pub enum Statement {
     /// ADD NODE, with the address where the node waits
     AddNode(String),
     /// REBALANCE, DRAIN NODE, REMOVE NODE
-    Rebalance(RebalanceOrder),
+    Rebalance(RebalanceRequest),
     /// SPLIT FRAGMENT, MERGE FRAGMENTS, SALT KEY and their like
     Splitting(super::Splitting),
     /// DROP SITE

@@ -14,7 +14,7 @@ use datafusion::logical_expr::{
 use std::sync::{Arc, LazyLock};
 
 /// Number of fractional digits that a decimal average adds to its input's scale.
-const MORE_DIGITS: i8 = 4;
+const EXTRA_SCALE: i8 = 4;
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Average {
@@ -41,8 +41,8 @@ impl ScalarUDFImpl for Average {
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
         Ok(match args.first() {
             Some(DataType::Decimal128(p, s)) => DataType::Decimal128(
-                (*p + MORE_DIGITS.unsigned_abs()).min(38),
-                (*s + MORE_DIGITS).min(DECIMAL128_MAX_SCALE),
+                (*p + EXTRA_SCALE.unsigned_abs()).min(38),
+                (*s + EXTRA_SCALE).min(DECIMAL128_MAX_SCALE),
             ),
             _ => DataType::Float64,
         })

@@ -14,7 +14,7 @@ use datafusion::logical_expr::{Aggregate, Distinct, Expr, Filter, Join, JoinType
 
 /// A site query under construction.
 #[derive(Clone)]
-pub(super) struct Block {
+pub(super) struct QueryBlock {
     /// The site that runs the query.
     pub(super) site: SiteId,
     query: SiteQuery,
@@ -22,39 +22,39 @@ pub(super) struct Block {
     columns: Vec<SiteExpr>,
 }
 
-impl Block {
+impl QueryBlock {
     /// Converts a plan into a query block.
     ///
     /// # Errors
     /// Returns the reason why the plan cannot be pushed down.
-    pub(super) fn of(plan: &LogicalPlan) -> Result<Block, Reason> {
+    pub(super) fn from_plan(plan: &LogicalPlan) -> Result<QueryBlock, Reason> {
         match plan {
             LogicalPlan::TableScan(scan) => Self::scan(scan),
-            LogicalPlan::SubqueryAlias(alias) => Self::of(&alias.input),
-            LogicalPlan::Filter(filter) => Self::of(&filter.input)?.filter(filter),
+            LogicalPlan::SubqueryAlias(alias) => Self::from_plan(&alias.input),
+            LogicalPlan::Filter(filter) => Self::from_plan(&filter.input)?.filter(filter),
             LogicalPlan::Projection(projection) => {
-                let below = Self::of(&projection.input)?;
+                let below = Self::from_plan(&projection.input)?;
                 let scope = Scope { schema: projection.input.schema(), columns: &below.columns };
                 let columns = projection.expr.iter().map(|e| scope.expr(e)).collect::<Result<Vec<_>, _>>()?;
-                Ok(Block { columns, ..below })
+                Ok(QueryBlock { columns, ..below })
             }
-            LogicalPlan::Aggregate(aggregate) => Self::of(&aggregate.input)?.aggregate(aggregate),
+            LogicalPlan::Aggregate(aggregate) => Self::from_plan(&aggregate.input)?.aggregate(aggregate),
             LogicalPlan::Distinct(Distinct::All(input)) => {
-                let below = Self::of(input)?;
+                let below = Self::from_plan(input)?;
                 let groups = below.columns.clone();
                 below.group(groups)
             }
-            LogicalPlan::Window(window) => Self::of(&window.input)?.window(window),
-            LogicalPlan::Join(join) => Self::of(&join.left)?.join(Self::of(&join.right)?, join),
+            LogicalPlan::Window(window) => Self::from_plan(&window.input)?.window(window),
+            LogicalPlan::Join(join) => Self::from_plan(&join.left)?.join(Self::from_plan(&join.right)?, join),
             other => {
                 Err(format!("{} is done here", other.display().to_string().split([':', ' ']).next().unwrap_or("it")))
             }
         }
     }
 
-    fn scan(scan: &TableScan) -> Result<Block, Reason> {
+    fn scan(scan: &TableScan) -> Result<QueryBlock, Reason> {
         let table = table_of(scan).ok_or("a table of the system")?;
-        let (fragments, site) = table.copies().ok_or("fragments of several sites, or embedded ones")?;
+        let (fragments, site) = table.site_fragments().ok_or("fragments of several sites, or embedded ones")?;
         let columns = match &scan.projection {
             Some(projection) => projection.iter().map(|i| table.visible[*i]).collect(),
             None => table.visible.to_vec(),
@@ -64,7 +64,7 @@ impl Block {
         let replica = Replica { site, fragment, table: table.table.clone() };
         let column =
             |position: usize| SiteExpr::Column { source: 0, position, ty: table.table.columns[position].ty.clone() };
-        Ok(Block {
+        Ok(QueryBlock {
             site,
             columns: columns.into_iter().map(column).collect(),
             query: SiteQuery {
@@ -90,9 +90,9 @@ impl Block {
         self.columns.iter().any(SiteExpr::has_window)
     }
 
-    fn filter(mut self, filter: &Filter) -> Result<Block, Reason> {
+    fn filter(mut self, filter: &Filter) -> Result<QueryBlock, Reason> {
         for condition in split_conjunction(&filter.predicate) {
-            self.require(filter.input.schema(), condition)?;
+            self.add_condition(filter.input.schema(), condition)?;
         }
         Ok(self)
     }
@@ -101,7 +101,7 @@ impl Block {
     ///
     /// # Errors
     /// Returns the reason why the site cannot evaluate the condition. The block is then unchanged.
-    pub(super) fn require(&mut self, schema: &DFSchema, condition: &Expr) -> Result<(), Reason> {
+    pub(super) fn add_condition(&mut self, schema: &DFSchema, condition: &Expr) -> Result<(), Reason> {
         if self.windowed() {
             return Err("a condition on what windows gave".into());
         }
@@ -111,7 +111,7 @@ impl Block {
         Ok(())
     }
 
-    fn aggregate(self, aggregate: &Aggregate) -> Result<Block, Reason> {
+    fn aggregate(self, aggregate: &Aggregate) -> Result<QueryBlock, Reason> {
         let scope = Scope { schema: aggregate.input.schema(), columns: &self.columns };
         let groups = aggregate.group_expr.iter().map(|e| scope.expr(e)).collect::<Result<Vec<_>, _>>()?;
         let values = aggregate.aggr_expr.iter().map(|e| scope.aggregate(e)).collect::<Result<Vec<_>, _>>()?;
@@ -120,7 +120,7 @@ impl Block {
         Ok(block)
     }
 
-    fn group(mut self, groups: Vec<SiteExpr>) -> Result<Block, Reason> {
+    fn group(mut self, groups: Vec<SiteExpr>) -> Result<QueryBlock, Reason> {
         if self.grouped() || self.windowed() {
             return Err("groups of groups, or of what windows gave".into());
         }
@@ -134,14 +134,14 @@ impl Block {
         Ok(self)
     }
 
-    fn window(mut self, window: &Window) -> Result<Block, Reason> {
+    fn window(mut self, window: &Window) -> Result<QueryBlock, Reason> {
         if self.grouped() {
             return Err("windows over groups".into());
         }
         let scope = Scope { schema: window.input.schema(), columns: &self.columns };
         let values = window.window_expr.iter().map(|e| scope.window(e)).collect::<Result<Vec<_>, _>>()?;
         for value in &values {
-            if value.parts().into_iter().any(SiteExpr::has_window) {
+            if value.children().into_iter().any(SiteExpr::has_window) {
                 return Err("windows over what windows gave".into());
             }
         }
@@ -149,7 +149,7 @@ impl Block {
         Ok(self)
     }
 
-    fn join(mut self, right: Block, join: &Join) -> Result<Block, Reason> {
+    fn join(mut self, right: QueryBlock, join: &Join) -> Result<QueryBlock, Reason> {
         if self.site != right.site {
             return Err("a join of several sites".into());
         }
@@ -163,7 +163,7 @@ impl Block {
             return Err("a join that finds NULLs equal".into());
         }
         let shift = self.query.sources.len();
-        let shifted = |e: &SiteExpr| moved(e, shift);
+        let shifted = |e: &SiteExpr| shift_sources(e, shift);
         let right_columns: Vec<SiteExpr> = right.columns.iter().map(shifted).collect();
         let mut on = vec![];
         for (l, r) in &join.on {
@@ -259,24 +259,24 @@ impl Block {
 }
 
 /// Adds `shift` to the source indexes in an expression, for sources that are appended after others.
-fn moved(expr: &SiteExpr, shift: usize) -> SiteExpr {
-    let one = |e: &SiteExpr| Box::new(moved(e, shift));
-    let all = |list: &[SiteExpr]| list.iter().map(|e| moved(e, shift)).collect::<Vec<_>>();
+fn shift_sources(expr: &SiteExpr, shift: usize) -> SiteExpr {
+    let one = |e: &SiteExpr| Box::new(shift_sources(e, shift));
+    let all = |list: &[SiteExpr]| list.iter().map(|e| shift_sources(e, shift)).collect::<Vec<_>>();
     match expr {
         SiteExpr::Column { source, position, ty } => {
             SiteExpr::Column { source: source + shift, position: *position, ty: ty.clone() }
         }
         SiteExpr::Value(..) => expr.clone(),
-        SiteExpr::Compare(how, a, b) => SiteExpr::Compare(*how, one(a), one(b)),
+        SiteExpr::Compare(op, a, b) => SiteExpr::Compare(*op, one(a), one(b)),
         SiteExpr::And(list) => SiteExpr::And(all(list)),
         SiteExpr::Or(list) => SiteExpr::Or(all(list)),
         SiteExpr::Not(e) => SiteExpr::Not(one(e)),
         SiteExpr::IsNull(e) => SiteExpr::IsNull(one(e)),
         SiteExpr::In(e, list) => SiteExpr::In(one(e), all(list)),
         SiteExpr::Like(a, b) => SiteExpr::Like(one(a), one(b)),
-        SiteExpr::Arithmetic(how, a, b, ty) => SiteExpr::Arithmetic(*how, one(a), one(b), ty.clone()),
+        SiteExpr::Arithmetic(op, a, b, ty) => SiteExpr::Arithmetic(*op, one(a), one(b), ty.clone()),
         SiteExpr::Case { branches, otherwise, ty } => SiteExpr::Case {
-            branches: branches.iter().map(|(a, b)| (moved(a, shift), moved(b, shift))).collect(),
+            branches: branches.iter().map(|(a, b)| (shift_sources(a, shift), shift_sources(b, shift))).collect(),
             otherwise: otherwise.as_deref().map(one),
             ty: ty.clone(),
         },
@@ -296,7 +296,7 @@ fn moved(expr: &SiteExpr, shift: usize) -> SiteExpr {
                 WindowFunction::RowNumber | WindowFunction::Rank | WindowFunction::DenseRank => function.clone(),
             },
             partition: all(partition),
-            order: order.iter().map(|key| SortKey { expr: moved(&key.expr, shift), ..*key }).collect(),
+            order: order.iter().map(|key| SortKey { expr: shift_sources(&key.expr, shift), ..*key }).collect(),
             ty: ty.clone(),
         },
     }

@@ -54,18 +54,18 @@ pub(super) fn is_key(expr: &SiteExpr) -> bool {
     comparable(&expr.ty()) && !float && !matches!(expr, SiteExpr::Value(..))
 }
 
-fn number(ty: &SqlType) -> bool {
+fn is_number(ty: &SqlType) -> bool {
     matches!(
         ty,
         SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Float4 | SqlType::Float8 | SqlType::Numeric(_)
     )
 }
 
-fn integer(ty: &SqlType) -> bool {
+fn is_integer(ty: &SqlType) -> bool {
     matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8)
 }
 
-pub(super) fn textual(ty: &SqlType) -> bool {
+pub(super) fn is_text(ty: &SqlType) -> bool {
     matches!(ty, SqlType::Text | SqlType::Varchar(_))
 }
 
@@ -101,7 +101,7 @@ impl Scope<'_> {
             }
             Expr::Like(Like { negated, expr: value, pattern, escape_char: None, case_insensitive: false }) => {
                 let (value, pattern) = (boxed(value)?, boxed(pattern)?);
-                if !textual(&value.ty()) || !textual(&pattern.ty()) {
+                if !is_text(&value.ty()) || !is_text(&pattern.ty()) {
                     return Err(format!("LIKE on {}", value.ty()));
                 }
                 let like = SiteExpr::Like(value, pattern);
@@ -111,7 +111,7 @@ impl Scope<'_> {
             Expr::Cast(Cast { expr: inner, field }) => {
                 let value = self.expr(inner)?;
                 let ty = SqlType::of_field(field).ok_or_else(|| format!("a cast to {}", field.data_type()))?;
-                widened(value, ty)?
+                widening_cast(value, ty)?
             }
             Expr::ScalarFunction(call) => {
                 let arithmetic = match call.func.name() {
@@ -121,7 +121,7 @@ impl Scope<'_> {
                     _ => None,
                 };
                 match (arithmetic, call.func.name(), call.args.as_slice()) {
-                    (Some(how), _, [left, right]) => self.arithmetic(how, left, right, expr)?,
+                    (Some(op_kind), _, [left, right]) => self.arithmetic(op_kind, left, right, expr)?,
                     (_, "coalesce", args) if !args.is_empty() => {
                         let args = args.iter().map(|a| self.expr(a)).collect::<Result<Vec<_>, _>>()?;
                         let ty = self.ty(expr)?;
@@ -155,7 +155,7 @@ impl Scope<'_> {
         compare(comparison, self.expr(left)?, self.expr(right)?)
     }
 
-    fn arithmetic(&self, how: Arithmetic, left: &Expr, right: &Expr, whole: &Expr) -> Result<SiteExpr, Reason> {
+    fn arithmetic(&self, op_kind: Arithmetic, left: &Expr, right: &Expr, whole: &Expr) -> Result<SiteExpr, Reason> {
         let (left, right, ty) = (self.expr(left)?, self.expr(right)?, self.ty(whole)?);
         let exact = |ty: &SqlType| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Numeric(_));
         // Engines round timestamps, intervals and floating-point numbers differently.
@@ -165,7 +165,7 @@ impl Scope<'_> {
         if left.ty().arrow() != right.ty().arrow() && !matches!(ty, SqlType::Numeric(_)) {
             return Err("arithmetic on several types".into());
         }
-        Ok(SiteExpr::Arithmetic(how, Box::new(left), Box::new(right), ty))
+        Ok(SiteExpr::Arithmetic(op_kind, Box::new(left), Box::new(right), ty))
     }
 
     fn case(&self, case: &Case, whole: &Expr) -> Result<SiteExpr, Reason> {
@@ -204,40 +204,40 @@ impl Scope<'_> {
             return Err(format!("{} with FILTER, ORDER BY or IGNORE NULLS", func.name()));
         }
         let distinct = params.distinct;
-        let (function, argument) = self.aggregated(func.name(), &params.args, distinct)?;
+        let (function, argument) = self.aggregate_parts(func.name(), &params.args, distinct)?;
         Ok(SiteExpr::Aggregate { function, argument, distinct, ty: self.ty(expr)? })
     }
 
     /// Translates an aggregate's function name and argument.
-    fn aggregated(
+    fn aggregate_parts(
         &self,
         name: &str,
         args: &[Expr],
         distinct: bool,
     ) -> Result<(Aggregate, Option<Box<SiteExpr>>), Reason> {
-        let function = function(name).ok_or_else(|| format!("{name} is computed here"))?;
+        let function = aggregate_by_name(name).ok_or_else(|| format!("{name} is computed here"))?;
         let argument = match (function, args) {
             (Aggregate::Count, [Expr::Literal(value, _)]) if !value.is_null() && !distinct => None,
             (_, [argument]) => Some(self.expr(argument)?),
             _ => return Err(format!("{name} of several values")),
         };
-        let fits = match (function, argument.as_ref().map(SiteExpr::ty)) {
+        let supported = match (function, argument.as_ref().map(SiteExpr::ty)) {
             (_, None) => true,
             (Aggregate::Count, Some(ty)) => !distinct || comparable(&ty),
             // Floating-point sums are allowed, because they depend on row order even within one engine.
-            (Aggregate::Sum, Some(ty)) => number(&ty) && !distinct,
+            (Aggregate::Sum, Some(ty)) => is_number(&ty) && !distinct,
             (Aggregate::Min | Aggregate::Max, Some(ty)) => {
                 comparable(&ty) && !matches!(ty, SqlType::Bool | SqlType::Uuid | SqlType::Bytea)
             }
             (Aggregate::Every | Aggregate::Any, Some(ty)) => ty == SqlType::Bool,
         };
-        if !fits {
+        if !supported {
             return Err(format!("{name} of this type"));
         }
         let argument = match (function, argument) {
             // An integer argument does not need its cast to numeric.
             (Aggregate::Sum | Aggregate::Count, Some(SiteExpr::Widen(inner, SqlType::Numeric(_))))
-                if integer(&inner.ty()) =>
+                if is_integer(&inner.ty()) =>
             {
                 Some(inner)
             }
@@ -263,16 +263,16 @@ impl Scope<'_> {
             "rank" | "dense_rank" if order.is_empty() => return Err(format!("{name} without an order")),
             "rank" => WindowFunction::Rank,
             "dense_rank" => WindowFunction::DenseRank,
-            _ if !is_default(&params.window_frame, order.is_empty()) => return Err("a frame of its own".into()),
+            _ if !is_default_frame(&params.window_frame, order.is_empty()) => return Err("a frame of its own".into()),
             _ => {
-                let (function, argument) = self.aggregated(name, &params.args, false)?;
+                let (function, argument) = self.aggregate_parts(name, &params.args, false)?;
                 let exact = match (function, argument.as_ref().map(|a| a.ty())) {
                     (Aggregate::Count, _) => true,
                     (_, None) | (Aggregate::Every | Aggregate::Any, _) => false,
                     // A running sum of floats may be rounded differently, and the minimum or maximum of text depends on
                     // the collation.
                     (Aggregate::Sum | Aggregate::Min | Aggregate::Max, Some(ty)) => {
-                        integer(&ty) || matches!(ty, SqlType::Numeric(_))
+                        is_integer(&ty) || matches!(ty, SqlType::Numeric(_))
                     }
                 };
                 if !exact {
@@ -301,7 +301,7 @@ impl Scope<'_> {
 }
 
 /// Returns true if `frame` is the default frame for a window with or without ORDER BY.
-fn is_default(frame: &WindowFrame, unordered: bool) -> bool {
+fn is_default_frame(frame: &WindowFrame, unordered: bool) -> bool {
     let to_the_end = matches!(&frame.end_bound, WindowFrameBound::Following(by) if by.is_null());
     let to_the_peers =
         frame.units == WindowFrameUnits::Range && matches!(frame.end_bound, WindowFrameBound::CurrentRow);
@@ -310,7 +310,7 @@ fn is_default(frame: &WindowFrame, unordered: bool) -> bool {
 }
 
 /// Returns the site aggregate for a DataFusion function name.
-pub(super) fn function(name: &str) -> Option<Aggregate> {
+pub(super) fn aggregate_by_name(name: &str) -> Option<Aggregate> {
     Some(match name {
         "count" => Aggregate::Count,
         "sum" | "exact_sum" => Aggregate::Sum,
@@ -340,22 +340,22 @@ fn value_field(value: &ScalarValue) -> datafusion::arrow::datatypes::Field {
 
 /// Translates a constant. `ty` is its SQL type, if known.
 pub(super) fn constant(value: &ScalarValue, ty: Option<SqlType>) -> Result<SiteExpr, Reason> {
-    let carried = value.data_type();
-    if carried == DataType::Null {
+    let arrow_type = value.data_type();
+    if arrow_type == DataType::Null {
         return Err("a NULL of no type".into());
     }
-    let ty = ty.or_else(|| SqlType::of_arrow(&carried)).ok_or_else(|| format!("constants of {carried}"))?;
+    let ty = ty.or_else(|| SqlType::of_arrow(&arrow_type)).ok_or_else(|| format!("constants of {arrow_type}"))?;
     // Drop the fractional-seconds precision, so that the site does not round the constant.
     let ty = ty.without_second_digits();
     let array = value.to_array().map_err(|e| e.to_string())?;
     let value = rows::value_at(&array, 0, &ty).map_err(|e| e.to_string())?;
-    if matches!(value, Value::Float4(_) | Value::Float8(_)) && !finite(&value) {
+    if matches!(value, Value::Float4(_) | Value::Float8(_)) && !is_finite(&value) {
         return Err("infinities".into());
     }
     Ok(SiteExpr::Value(ty, value))
 }
 
-fn finite(value: &Value) -> bool {
+fn is_finite(value: &Value) -> bool {
     match value {
         Value::Float4(f) => f.is_finite(),
         Value::Float8(f) => f.is_finite(),
@@ -364,22 +364,22 @@ fn finite(value: &Value) -> bool {
 }
 
 /// Builds a comparison, if the operand types are comparable at every site.
-pub(super) fn compare(how: Comparison, left: SiteExpr, right: SiteExpr) -> Result<SiteExpr, Reason> {
-    let right = same_type(&left, right)?;
-    let left = same_type(&right, left)?;
-    Ok(SiteExpr::Compare(how, Box::new(left), Box::new(right)))
+pub(super) fn compare(op_kind: Comparison, left: SiteExpr, right: SiteExpr) -> Result<SiteExpr, Reason> {
+    let right = coerce_operand(&left, right)?;
+    let left = coerce_operand(&right, left)?;
+    Ok(SiteExpr::Compare(op_kind, Box::new(left), Box::new(right)))
 }
 
 /// Builds an IN list, if the items are comparable with `left` at every site.
 pub(super) fn is_in(left: SiteExpr, list: Vec<SiteExpr>) -> Result<SiteExpr, Reason> {
-    let list = list.into_iter().map(|item| same_type(&left, item)).collect::<Result<_, _>>()?;
+    let list = list.into_iter().map(|item| coerce_operand(&left, item)).collect::<Result<_, _>>()?;
     Ok(SiteExpr::In(Box::new(left), list))
 }
 
 /// Checks that `expr` is comparable with the other operand. A text constant compared with a `uuid` is converted to
 /// `uuid`.
-fn same_type(beside: &SiteExpr, expr: SiteExpr) -> Result<SiteExpr, Reason> {
-    let (one, other) = (beside.ty(), expr.ty());
+fn coerce_operand(other_operand: &SiteExpr, expr: SiteExpr) -> Result<SiteExpr, Reason> {
+    let (one, other) = (other_operand.ty(), expr.ty());
     if !comparable(&one) || !comparable(&other) {
         return Err(format!("comparisons of {one} and {other}"));
     }
@@ -387,14 +387,14 @@ fn same_type(beside: &SiteExpr, expr: SiteExpr) -> Result<SiteExpr, Reason> {
         return Ok(SiteExpr::Value(SqlType::Uuid, value.clone()));
     }
     let alike = one.arrow() == other.arrow() && (one == SqlType::Uuid) == (other == SqlType::Uuid);
-    let exact = |ty: &SqlType| number(ty) && !matches!(ty, SqlType::Float4 | SqlType::Float8);
+    let exact = |ty: &SqlType| is_number(ty) && !matches!(ty, SqlType::Float4 | SqlType::Float8);
     if alike || (exact(&one) && exact(&other)) { Ok(expr) } else { Err(format!("comparisons of {one} and {other}")) }
 }
 
 /// Translates a cast. Only lossless, widening casts are accepted.
-fn widened(value: SiteExpr, to: SqlType) -> Result<SiteExpr, Reason> {
+fn widening_cast(value: SiteExpr, to: SqlType) -> Result<SiteExpr, Reason> {
     let from = value.ty();
-    if from.arrow() == to.arrow() && (textual(&from) || from == to) && (textual(&to) || from == to) {
+    if from.arrow() == to.arrow() && (is_text(&from) || from == to) && (is_text(&to) || from == to) {
         return Ok(value);
     }
     // Dropping the fractional-seconds precision does not change the value. Rounding to a lower precision uses `CastTo`,

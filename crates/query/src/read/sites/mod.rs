@@ -3,38 +3,38 @@
 //! After localization, each scan at a site that accepts queries becomes its own branch in a union with the scans of the
 //! other fragments. The operators above are pushed into the union's branches ([`spread`]). Each maximal subtree over
 //! one site then becomes a [`SiteQuery`] ([`block`]), if the site accepts it. External databases run it in their SQL
-//! dialect. Embedded sites on other nodes run it in that node's engine ([`answer`]). This node's embedded sites need no
+//! dialect. Embedded sites on other nodes run it in that node's engine ([`execute`]). This node's embedded sites need no
 //! pushdown, because their rows are local.
 //!
 //! Invariant: the plan returns the same rows. An operation that a site might evaluate differently stays in the engine,
 //! and EXPLAIN shows the reason.
 
-mod answer;
 mod average;
 mod block;
+mod execute;
 mod expr;
-mod narrow;
 mod scan;
-mod spread;
+mod semijoin;
+mod union_pushdown;
 
-pub(super) use narrow::{SEMIJOIN_BYTES, SEMIJOIN_VALUES};
 pub(crate) use scan::SiteQueryExec;
-pub(super) use scan::shown;
-pub(super) use spread::{asks, combined, partial_of};
+pub(super) use scan::format_filters;
+pub(super) use semijoin::{MAX_SEMIJOIN_BYTES, MAX_SEMIJOIN_VALUES};
+pub(super) use union_pushdown::{final_phase, has_subquery_or_volatile_call, partial_phase};
 
-use super::access::Access;
+use super::access::AccessPath;
 use super::localize::table_of;
 use super::predicate;
 use super::table::AtollTable;
-use answer::Copies;
 use atoll_model::{Site, SiteEngine, SiteId};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
-use block::Block;
+use block::QueryBlock;
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::datasource::{DefaultTableSource, provider_as_source};
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan, LogicalPlanBuilder, Projection, TableScan, Union};
+use execute::ReplicaProvider;
 use expr::Reason;
 use scan::SiteTable;
 use std::cell::{Cell, OnceCell};
@@ -43,10 +43,10 @@ use std::sync::Arc;
 
 /// Returns the estimated row count of a scan that belongs to a site query, whether this node sends or receives it.
 /// Returns `None` for other scans.
-pub(super) fn rows_asked(scan: &TableScan) -> Option<u64> {
+pub(super) fn site_query_rows(scan: &TableScan) -> Option<u64> {
     let provider = &scan.source.downcast_ref::<DefaultTableSource>()?.table_provider;
     let asked = provider.downcast_ref::<SiteTable>().map(SiteTable::rows);
-    asked.or_else(|| provider.downcast_ref::<Copies>().map(|copies| copies.rows(scan)))
+    asked.or_else(|| provider.downcast_ref::<ReplicaProvider>().map(|copies| copies.rows(scan)))
 }
 
 /// Pushes down the parts of a plan that sites can compute. Returns `None` if the plan reads no site that accepts
@@ -54,7 +54,7 @@ pub(super) fn rows_asked(scan: &TableScan) -> Option<u64> {
 ///
 /// # Errors
 /// Fails if the plan cannot be rebuilt.
-pub(crate) fn hand_down(
+pub(crate) fn push_down_to_sites(
     plan: &LogicalPlan,
     cluster: &Arc<dyn Cluster>,
     txn: &Arc<dyn Transaction>,
@@ -68,22 +68,22 @@ pub(crate) fn hand_down(
     let servers: HashMap<SiteId, (String, SiteEngine)> = catalog
         .sites
         .values()
-        .filter(|site| cluster.sites().answers_queries(site.id))
+        .filter(|site| cluster.sites().supports_query_pushdown(site.id))
         .map(|site| (site.id, (site.name.clone(), engine(site))))
         .collect();
     if servers.is_empty() {
         return Ok(None);
     }
-    let down = Down { cluster, txn, servers, scans: Cell::new(0) };
-    let apart = plan.clone().transform_up_with_subqueries(|node| down.apart(node))?;
-    if !apart.transformed {
+    let pushdown = SitePushdown { cluster, txn, servers, scans: Cell::new(0) };
+    let split = plan.clone().transform_up_with_subqueries(|node| pushdown.split_scan(node))?;
+    if !split.transformed {
         return Ok(None);
     }
-    let spread = spread::spread(apart.data)?;
-    down.convert(spread, None).map(Some)
+    let spread = union_pushdown::push_into_unions(split.data)?;
+    pushdown.convert(spread, None).map(Some)
 }
 
-struct Down<'a> {
+struct SitePushdown<'a> {
     cluster: &'a Arc<dyn Cluster>,
     txn: &'a Arc<dyn Transaction>,
     /// The sites that accept queries, with their names and engines.
@@ -92,35 +92,35 @@ struct Down<'a> {
     scans: Cell<usize>,
 }
 
-impl Down<'_> {
+impl SitePushdown<'_> {
     /// Splits a scan into a union: one scan for each fragment in an external database, one for each embedded site on
     /// another node, and one for the remaining fragments.
-    fn apart(&self, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    fn split_scan(&self, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
         let Some((table, binding)) = table_of(scan).and_then(|t| Some((t, t.bound.as_ref()?))) else {
             return Ok(Transformed::no(node));
         };
         let mut inputs = vec![];
-        let mut elsewhere: BTreeMap<SiteId, Vec<usize>> = BTreeMap::new();
-        let mut here = vec![];
-        let is_found = OnceCell::new();
+        let mut remote: BTreeMap<SiteId, Vec<usize>> = BTreeMap::new();
+        let mut local = vec![];
+        let is_lookup = OnceCell::new();
         for at in &binding.fragments {
             let site = self.txn.site_for_read(&FragmentRef { table: table.table.clone(), at: *at });
             match self.servers.get(&site) {
-                Some((_, SiteEngine::Embedded)) if !is_found.get_or_init(|| self.is_found(scan, table)) => {
-                    elsewhere.entry(site).or_default().push(*at);
+                Some((_, SiteEngine::Embedded)) if !is_lookup.get_or_init(|| self.is_key_lookup(scan, table)) => {
+                    remote.entry(site).or_default().push(*at);
                 }
-                None | Some((_, SiteEngine::Embedded)) => here.push(*at),
-                Some(_) => inputs.push(Arc::new(of_fragments(scan, table, vec![*at], Some(site)))),
+                None | Some((_, SiteEngine::Embedded)) => local.push(*at),
+                Some(_) => inputs.push(Arc::new(scan_of_fragments(scan, table, vec![*at], Some(site)))),
             }
         }
-        let nodes = elsewhere.into_iter().map(|(site, fragments)| of_fragments(scan, table, fragments, Some(site)));
+        let nodes = remote.into_iter().map(|(site, fragments)| scan_of_fragments(scan, table, fragments, Some(site)));
         inputs.extend(nodes.map(Arc::new));
         if inputs.is_empty() {
             return Ok(Transformed::no(node));
         }
-        if !here.is_empty() {
-            inputs.push(Arc::new(of_fragments(scan, table, here, None)));
+        if !local.is_empty() {
+            inputs.push(Arc::new(scan_of_fragments(scan, table, local, None)));
         }
         Ok(Transformed::yes(match inputs.len() {
             1 => inputs.remove(0).as_ref().clone(),
@@ -129,36 +129,37 @@ impl Down<'_> {
     }
 
     /// Returns true if the scan is a key or index lookup. It reads too few rows to justify planning on another node.
-    fn is_found(&self, scan: &TableScan, table: &AtollTable) -> bool {
+    fn is_key_lookup(&self, scan: &TableScan, table: &AtollTable) -> bool {
         let table = &table.table;
         let rows = table.fragments.iter().map(|f| self.cluster.sites().statistics(table, f.id).rows).max().unwrap_or(0);
-        Access::choose(table, &predicate::domains(table, &scan.filters), rows).equal > 0
+        AccessPath::choose(table, &predicate::domains(table, &scan.filters), rows).equality_columns > 0
     }
 
     /// Replaces eligible subtrees with site queries. `above` is the reason why the parent node was not pushed down.
     fn convert(&self, node: LogicalPlan, above: Option<Reason>) -> Result<LogicalPlan> {
-        let mut why = match Block::of(&node) {
+        let mut blocker = match QueryBlock::from_plan(&node) {
             Ok(block) => match self.scan(block, &node, above.clone())? {
-                Ok(made) => return Ok(made),
+                Ok(plan) => return Ok(plan),
                 Err(reason) => reason,
             },
             Err(reason) => reason,
         };
         match &node {
             LogicalPlan::Sort(sort) => {
-                why = "the order is made here".into();
-                if let Ok(mut block) = Block::of(&sort.input)
+                blocker = "the order is made here".into();
+                if let Ok(mut block) = QueryBlock::from_plan(&sort.input)
                     && block.sort(sort.input.schema(), &sort.expr, sort.fetch).is_ok()
                 {
                     match self.scan(block, &sort.input, None)? {
                         Ok(input) => return with_input(node, input),
-                        Err(reason) => why = reason,
+                        Err(reason) => blocker = reason,
                     }
                 }
             }
             LogicalPlan::Limit(limit) => {
-                if let Ok(mut block) = Block::of(&limit.input)
-                    && let Some(rows) = spread::rows(limit).and_then(|rows| usize::try_from(rows).ok())
+                if let Ok(mut block) = QueryBlock::from_plan(&limit.input)
+                    && let Some(rows) =
+                        union_pushdown::limit_row_count(limit).and_then(|rows| usize::try_from(rows).ok())
                 {
                     block.limit(rows);
                     if let Ok(input) = self.scan(block, &limit.input, None)? {
@@ -167,38 +168,38 @@ impl Down<'_> {
                 }
             }
             LogicalPlan::Filter(filter) => {
-                if let Ok(block) = Block::of(&filter.input) {
+                if let Ok(block) = QueryBlock::from_plan(&filter.input) {
                     let block = self.with_conditions(block, filter);
-                    if let Ok(input) = self.scan(block, &filter.input, Some(why.clone()))? {
+                    if let Ok(input) = self.scan(block, &filter.input, Some(blocker.clone()))? {
                         return with_input(node, input);
                     }
                 }
             }
-            LogicalPlan::Union(_) => why = above.unwrap_or_default(),
+            LogicalPlan::Union(_) => blocker = above.unwrap_or_default(),
             _ => {
-                if let Some(reason) = over_branch(&node) {
-                    why = reason;
+                if let Some(reason) = reason_above_union(&node) {
+                    blocker = reason;
                 }
             }
         }
-        let why = Some(why).filter(|why| !why.is_empty());
+        let blocker = Some(blocker).filter(|blocker| !blocker.is_empty());
         let node = node.map_subqueries(|subquery| self.convert(subquery, None).map(Transformed::yes))?.data;
-        node.map_children(|child| self.convert(child, why.clone()).map(Transformed::yes)).map(|t| t.data)
+        node.map_children(|child| self.convert(child, blocker.clone()).map(Transformed::yes)).map(|t| t.data)
     }
 
     /// Adds the filter conditions that the site can evaluate to a block. The filter stays above and still evaluates all
     /// conditions.
-    fn with_conditions(&self, mut block: Block, filter: &Filter) -> Block {
+    fn with_conditions(&self, mut block: QueryBlock, filter: &Filter) -> QueryBlock {
         let schema = filter.input.schema();
         for condition in split_conjunction(&filter.predicate) {
             let mut more = block.clone();
-            let is_taken = |block: &Block| {
+            let is_accepted = |block: &QueryBlock| {
                 block
                     .clone()
                     .finish(schema)
                     .is_ok_and(|query| self.cluster.sites().statement(block.site, &query).is_ok())
             };
-            if more.require(schema, condition).is_ok() && is_taken(&more) {
+            if more.add_condition(schema, condition).is_ok() && is_accepted(&more) {
                 block = more;
             }
         }
@@ -206,10 +207,15 @@ impl Down<'_> {
     }
 
     /// Returns a plan that reads the block's result, with the column names of the plan that it replaces.
-    fn scan(&self, block: Block, of: &LogicalPlan, note: Option<Reason>) -> Result<Result<LogicalPlan, Reason>> {
+    fn scan(
+        &self,
+        block: QueryBlock,
+        replaced: &LogicalPlan,
+        note: Option<Reason>,
+    ) -> Result<Result<LogicalPlan, Reason>> {
         let site = block.site;
         let name = self.servers.get(&site).map(|(name, _)| name.clone()).unwrap_or_default();
-        let table = match SiteTable::new(block, of.schema(), name, self.cluster, self.txn, note) {
+        let table = match SiteTable::new(block, replaced.schema(), name, self.cluster, self.txn, note) {
             Ok(table) => table,
             Err(reason) => return Ok(Err(reason)),
         };
@@ -218,31 +224,31 @@ impl Down<'_> {
         let scans = self.scans.replace(self.scans.get() + 1);
         let name = if scans == 0 { "site".to_owned() } else { format!("site_{scans}") };
         let scan = LogicalPlanBuilder::scan(name, provider_as_source(Arc::new(table)), None)?.build()?;
-        let exprs = scan.schema().columns().into_iter().zip(of.schema().iter());
+        let exprs = scan.schema().columns().into_iter().zip(replaced.schema().iter());
         let exprs = exprs
             .map(|(column, (qualifier, field))| Expr::Column(column).alias_qualified(qualifier.cloned(), field.name()));
         Ok(Ok(LogicalPlan::Projection(Projection::try_new_with_schema(
             exprs.collect(),
             Arc::new(scan),
-            of.schema().clone(),
+            replaced.schema().clone(),
         )?)))
     }
 }
 
-/// Restricts a scan to the given fragments. If `at` is set, all of them are read at that site.
-fn of_fragments(scan: &TableScan, table: &AtollTable, fragments: Vec<usize>, at: Option<SiteId>) -> LogicalPlan {
+/// Restricts a scan to the given fragments. If `site` is set, all of them are read at that site.
+fn scan_of_fragments(scan: &TableScan, table: &AtollTable, fragments: Vec<usize>, site: Option<SiteId>) -> LogicalPlan {
     let mut scan = scan.clone();
     if let Some(binding) = table.bound.clone() {
-        scan.source = provider_as_source(Arc::new(table.bind(super::table::Binding { fragments, at, ..binding })));
+        scan.source = provider_as_source(Arc::new(table.bind(super::table::Binding { fragments, site, ..binding })));
     }
     LogicalPlan::TableScan(scan)
 }
 
 /// Returns the reason why a node above a union cannot be pushed into its branches.
-fn over_branch(node: &LogicalPlan) -> Option<Reason> {
+fn reason_above_union(node: &LogicalPlan) -> Option<Reason> {
     let [LogicalPlan::Union(union)] = node.inputs()[..] else { return None };
     let branch = union.inputs.first()?.as_ref().clone();
-    Block::of(&with_input(node.clone(), branch).ok()?).err()
+    QueryBlock::from_plan(&with_input(node.clone(), branch).ok()?).err()
 }
 
 fn with_input(node: LogicalPlan, input: LogicalPlan) -> Result<LogicalPlan> {

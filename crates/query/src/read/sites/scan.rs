@@ -2,9 +2,9 @@
 //!
 //! Invariant: the columns are the query's outputs, with the types that the plan expects.
 
-use super::block::Block;
+use super::block::QueryBlock;
 use super::expr::Reason;
-use super::narrow::{can_narrow, narrowed};
+use super::semijoin::{can_narrow, narrowed};
 use crate::read::error::external;
 use async_trait::async_trait;
 use atoll_model::SiteId;
@@ -38,15 +38,15 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The factor by which a filter, join or grouping is assumed to reduce the row count.
-const KEPT: u64 = 5;
+const ASSUMED_REDUCTION_FACTOR: u64 = 5;
 
 /// Maximum number of characters of a filter that EXPLAIN shows.
-const SHOWN: usize = 200;
+const MAX_FILTER_DISPLAY_CHARS: usize = 200;
 
 /// A DataFusion table provider for a site query.
 #[derive(Clone)]
 pub(super) struct SiteTable {
-    asked: Arc<Asked>,
+    request: Arc<SiteRequest>,
     txn: Arc<dyn Transaction>,
     schema: SchemaRef,
     rows: usize,
@@ -54,7 +54,7 @@ pub(super) struct SiteTable {
 }
 
 /// A query and the site that runs it.
-struct Asked {
+struct SiteRequest {
     site: SiteId,
     name: String,
     query: SiteQuery,
@@ -65,18 +65,18 @@ struct Asked {
     cluster: Arc<dyn Cluster>,
 }
 
-impl Asked {
+impl SiteRequest {
     /// Returns the query to send. It includes the current dynamic filters if the site accepts them.
-    fn query_now(&self, filters: &[Arc<dyn PhysicalExpr>]) -> SiteQuery {
+    fn query_with_filters(&self, filters: &[Arc<dyn PhysicalExpr>]) -> SiteQuery {
         let narrowed = narrowed(&self.query, filters);
-        let taken = narrowed.filter(|query| self.cluster.sites().statement(self.site, query).is_ok());
-        taken.unwrap_or_else(|| self.query.clone())
+        let accepted = narrowed.filter(|query| self.cluster.sites().statement(self.site, query).is_ok());
+        accepted.unwrap_or_else(|| self.query.clone())
     }
 }
 
 impl fmt::Debug for SiteTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SiteTable").field("site", &self.asked.name).finish_non_exhaustive()
+        f.debug_struct("SiteTable").field("site", &self.request.name).finish_non_exhaustive()
     }
 }
 
@@ -86,7 +86,7 @@ impl SiteTable {
     /// # Errors
     /// Returns the reason why the site does not accept the query.
     pub(super) fn new(
-        block: Block,
+        block: QueryBlock,
         plan_schema: &DFSchema,
         name: String,
         cluster: &Arc<dyn Cluster>,
@@ -107,8 +107,8 @@ impl SiteTable {
         // Keep the plan's nullability, because DataFusion compares the two schemas.
         let field = |(at, field): (usize, &Arc<Field>)| field.as_ref().clone().with_name(format!("c{at}"));
         let schema = Arc::new(Schema::new(plan_schema.fields().iter().enumerate().map(field).collect::<Vec<_>>()));
-        let asked = Arc::new(Asked { site, name, query, statement, note, cluster: cluster.clone() });
-        Ok(SiteTable { asked, txn: txn.clone(), schema, rows, order })
+        let request = Arc::new(SiteRequest { site, name, query, statement, note, cluster: cluster.clone() });
+        Ok(SiteTable { request, txn: txn.clone(), schema, rows, order })
     }
 
     /// Returns the estimated number of result rows.
@@ -118,18 +118,18 @@ impl SiteTable {
 }
 
 /// Estimates the number of result rows of a block.
-fn estimate(block: &Block, cluster: &Arc<dyn Cluster>) -> usize {
+fn estimate(block: &QueryBlock, cluster: &Arc<dyn Cluster>) -> usize {
     let (sources, filtered, limit, group) = block.shape();
     let rows = |source: &Source| -> u64 {
         source.fragments().map(|fragment| cluster.sites().statistics(&source.replica.table, fragment).rows).sum()
     };
     let mut all = sources.iter().map(rows).max().unwrap_or(0);
     if filtered || sources.iter().any(|s| matches!(s.join, SourceJoin::Inner(_))) {
-        all /= KEPT;
+        all /= ASSUMED_REDUCTION_FACTOR;
     }
     match group.as_deref() {
         Some([]) => all = 1,
-        Some(_) => all /= KEPT,
+        Some(_) => all /= ASSUMED_REDUCTION_FACTOR,
         None => {}
     }
     usize::try_from(all.max(1).min(limit.unwrap_or(u64::MAX))).unwrap_or(usize::MAX)
@@ -167,7 +167,7 @@ impl TableProvider for SiteTable {
 /// The physical operator that runs a query at a site, once.
 #[derive(Clone)]
 pub(crate) struct SiteQueryExec {
-    asked: Arc<Asked>,
+    request: Arc<SiteRequest>,
     txn: Arc<dyn Transaction>,
     batch_size: usize,
     rows: usize,
@@ -179,14 +179,14 @@ pub(crate) struct SiteQueryExec {
 
 impl fmt::Debug for SiteQueryExec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SiteQueryExec").field("statement", &self.asked.statement).finish_non_exhaustive()
+        f.debug_struct("SiteQueryExec").field("statement", &self.request.statement).finish_non_exhaustive()
     }
 }
 
 impl SiteQueryExec {
     /// Returns the statement sent to the site.
     pub(crate) fn statement(&self) -> &str {
-        &self.asked.statement
+        &self.request.statement
     }
 
     fn new(table: &SiteTable, batch_size: usize) -> Self {
@@ -200,7 +200,7 @@ impl SiteQueryExec {
             equivalence.add_ordering(ordering);
         }
         SiteQueryExec {
-            asked: table.asked.clone(),
+            request: table.request.clone(),
             txn: table.txn.clone(),
             batch_size,
             rows: table.rows,
@@ -217,7 +217,7 @@ impl SiteQueryExec {
 
     /// Returns the site that runs the query.
     pub(crate) fn site(&self) -> SiteId {
-        self.asked.site
+        self.request.site
     }
 
     /// Returns the names of the fragments that the query reads.
@@ -226,7 +226,7 @@ impl SiteQueryExec {
             let fragments = &source.replica.table.fragments;
             source.fragments().filter_map(|id| Some(fragments.iter().find(|f| f.id == id)?.name.clone())).collect()
         };
-        self.asked.query.sources.iter().flat_map(names).collect()
+        self.request.query.sources.iter().flat_map(names).collect()
     }
 
     /// Returns the rows and bytes received so far.
@@ -239,11 +239,11 @@ impl SiteQueryExec {
 
 impl DisplayAs for SiteQueryExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SiteQuery: {}: {}", self.asked.name, self.asked.statement)?;
-        if let Some(note) = &self.asked.note {
+        write!(f, "SiteQuery: {}: {}", self.request.name, self.request.statement)?;
+        if let Some(note) = &self.request.note {
             write!(f, " (not more: {note})")?;
         }
-        if self.filters.is_empty() { Ok(()) } else { write!(f, ", semijoin=[{}]", shown(&self.filters)) }
+        if self.filters.is_empty() { Ok(()) } else { write!(f, ", semijoin=[{}]", format_filters(&self.filters)) }
     }
 }
 
@@ -275,18 +275,18 @@ impl ExecutionPlan for SiteQueryExec {
         let rows = MetricBuilder::new(&self.metrics).counter("shipped_rows", partition);
         let bytes = MetricBuilder::new(&self.metrics).counter("shipped_bytes", partition);
         let schema = self.schema();
-        let (asked, txn, filters, batch_size) =
-            (self.asked.clone(), self.txn.clone(), self.filters.clone(), self.batch_size);
+        let (request, txn, filters, batch_size) =
+            (self.request.clone(), self.txn.clone(), self.filters.clone(), self.batch_size);
         // Send the query on the first poll, when the join has already read its build side.
-        let answer = async move {
-            let query = SiteQuery { batch_size, ..asked.query_now(&filters) };
-            txn.query(asked.site, query).map(|batches| batches.map_err(external)).map_err(external)
+        let result = async move {
+            let query = SiteQuery { batch_size, ..request.query_with_filters(&filters) };
+            txn.query(request.site, query).map(|batches| batches.map_err(external)).map_err(external)
         };
-        let wanted = schema.clone();
-        let stream = stream::once(answer).try_flatten().and_then(move |batch| {
+        let expected = schema.clone();
+        let stream = stream::once(result).try_flatten().and_then(move |batch| {
             rows.add(batch.num_rows());
             bytes.add(batch.get_array_memory_size());
-            futures::future::ready(as_expected(&batch, &wanted))
+            futures::future::ready(cast_to_schema(&batch, &expected))
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(schema, stream)))
     }
@@ -300,7 +300,7 @@ impl ExecutionPlan for SiteQueryExec {
         // Report the filters as not pushed down, so that the operators that own them still check every row.
         let none =
             FilterPushdownPropagation::with_parent_pushdown_result(vec![PushedDown::No; pushed.parent_filters.len()]);
-        if !matches!(phase, FilterPushdownPhase::Post) || !can_narrow(&self.asked.query) {
+        if !matches!(phase, FilterPushdownPhase::Post) || !can_narrow(&self.request.query) {
             return Ok(none);
         }
         let mut filters = self.filters.clone();
@@ -324,10 +324,10 @@ impl ExecutionPlan for SiteQueryExec {
 }
 
 /// Formats filters for EXPLAIN, truncating long ones.
-pub(in crate::read) fn shown(filters: &[Arc<dyn PhysicalExpr>]) -> String {
+pub(in crate::read) fn format_filters(filters: &[Arc<dyn PhysicalExpr>]) -> String {
     let text = |filter: &Arc<dyn PhysicalExpr>| {
         let text = filter.to_string();
-        match text.char_indices().nth(SHOWN) {
+        match text.char_indices().nth(MAX_FILTER_DISPLAY_CHARS) {
             Some((end, _)) => format!("{}…", &text[..end]),
             None => text,
         }
@@ -336,7 +336,7 @@ pub(in crate::read) fn shown(filters: &[Arc<dyn PhysicalExpr>]) -> String {
 }
 
 /// Casts a batch to the types that the plan expects.
-fn as_expected(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
+fn cast_to_schema(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
     let columns = batch.columns().iter().zip(schema.fields()).map(|(column, field)| {
         if column.data_type() == field.data_type() || matches!(field.data_type(), DataType::List(_)) {
             return Ok(column.clone());

@@ -20,7 +20,7 @@ use datafusion::physical_expr::aggregate::LoweredAggregateBuilder;
 use std::sync::Arc;
 
 /// Maximum operator nesting depth. Operators call each other recursively.
-const DEPTH: usize = 32;
+const MAX_DEPTH: usize = 32;
 
 pub(super) struct Compiler<'a> {
     pub(super) cluster: &'a dyn Cluster,
@@ -29,13 +29,13 @@ pub(super) struct Compiler<'a> {
     pub(super) subqueries: Vec<Node>,
 }
 
-fn is_within(plan: &LogicalPlan, depth: usize) -> bool {
-    depth > 0 && plan.inputs().iter().all(|input| is_within(input, depth - 1))
+fn is_within_depth(plan: &LogicalPlan, depth: usize) -> bool {
+    depth > 0 && plan.inputs().iter().all(|input| is_within_depth(input, depth - 1))
 }
 
 impl Compiler<'_> {
     pub(super) fn node(&mut self, plan: &LogicalPlan) -> Option<Node> {
-        let operator = is_within(plan, DEPTH).then(|| self.operator(plan))??;
+        let operator = is_within_depth(plan, MAX_DEPTH).then(|| self.operator(plan))??;
         Some(Node { operator: Box::new(operator), schema: plan.schema().inner().clone() })
     }
 
@@ -74,7 +74,7 @@ impl Compiler<'_> {
         let table = table_of(scan)?;
         // Leave sites that accept queries to the general path, which sends each one a single statement.
         let mut sites = table.table.fragments.iter().flat_map(|fragment| &fragment.replicas);
-        if sites.any(|site| self.cluster.sites().answers_queries(*site)) {
+        if sites.any(|site| self.cluster.sites().supports_query_pushdown(*site)) {
             return None;
         }
         let columns = match &scan.projection {

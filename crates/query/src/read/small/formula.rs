@@ -3,7 +3,7 @@
 //! Invariant: an expression with parameters is compiled with their values as literals, as on the general path, so both
 //! paths give the same result.
 
-use super::{Step, Stop};
+use super::{RunError, RunResult};
 use datafusion::arrow::array::{ArrayRef, AsArray as _, BooleanArray, RecordBatch, new_empty_array};
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _};
 use datafusion::common::{DFSchema, DFSchemaRef, Result, ScalarValue};
@@ -22,7 +22,7 @@ pub(super) struct Arguments<'a> {
 
 impl Arguments<'_> {
     /// Returns `expr` with its parameters replaced by their values.
-    pub(super) fn put_into(&self, expr: &Expr) -> Result<Expr> {
+    pub(super) fn substitute(&self, expr: &Expr) -> Result<Expr> {
         let value = |expr: &Expr| match expr {
             Expr::Placeholder(p) => self.values.get(p.id.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)?),
             _ => None,
@@ -58,10 +58,10 @@ impl Formula {
         expr.downcast_ref::<Column>().map(Column::index)
     }
 
-    pub(super) fn values(&self, batch: &RecordBatch, arguments: &Arguments<'_>) -> Step<ArrayRef> {
+    pub(super) fn evaluate(&self, batch: &RecordBatch, arguments: &Arguments<'_>) -> RunResult<ArrayRef> {
         let expr = match self {
             Formula::Compiled(expr) => expr,
-            Formula::WithParameters(expr, schema) => &compiled(&arguments.put_into(expr)?, schema, arguments.props)?,
+            Formula::WithParameters(expr, schema) => &compiled(&arguments.substitute(expr)?, schema, arguments.props)?,
         };
         // Some functions cannot handle an empty batch.
         if batch.num_rows() == 0 {
@@ -71,12 +71,16 @@ impl Formula {
     }
 
     /// Evaluates the expression as a boolean condition.
-    pub(super) fn holds(&self, batch: &RecordBatch, arguments: &Arguments<'_>) -> Step<BooleanArray> {
-        self.values(batch, arguments)?.as_boolean_opt().cloned().ok_or(Stop::GaveUp)
+    pub(super) fn evaluate_condition(&self, batch: &RecordBatch, arguments: &Arguments<'_>) -> RunResult<BooleanArray> {
+        self.evaluate(batch, arguments)?.as_boolean_opt().cloned().ok_or(RunError::Fallback)
     }
 }
 
 /// Evaluates each formula over a batch.
-pub(super) fn columns(formulas: &[Formula], batch: &RecordBatch, arguments: &Arguments<'_>) -> Step<Vec<ArrayRef>> {
-    formulas.iter().map(|formula| formula.values(batch, arguments)).collect()
+pub(super) fn columns(
+    formulas: &[Formula],
+    batch: &RecordBatch,
+    arguments: &Arguments<'_>,
+) -> RunResult<Vec<ArrayRef>> {
+    formulas.iter().map(|formula| formula.evaluate(batch, arguments)).collect()
 }

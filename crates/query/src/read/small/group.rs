@@ -2,9 +2,9 @@
 //!
 //! Invariant: each group that the consumer needs is computed from all of its rows.
 
-use super::Step;
+use super::RunResult;
 use super::formula::{self, Arguments, Formula};
-use super::node::{self, Node, Wanted};
+use super::node::{self, Node, RowHints};
 use datafusion::arrow::array::{Array as _, ArrayRef, RecordBatch, UInt32Array};
 use datafusion::arrow::compute::take_arrays;
 use datafusion::arrow::datatypes::SchemaRef;
@@ -27,16 +27,21 @@ pub(super) struct Function {
 }
 
 /// Returns a converter that encodes rows of these columns so that equal rows have equal bytes.
-pub(super) fn comparable(columns: &[ArrayRef]) -> Step<RowConverter> {
+pub(super) fn row_converter(columns: &[ArrayRef]) -> RunResult<RowConverter> {
     Ok(RowConverter::new(columns.iter().map(|column| SortField::new(column.data_type().clone())).collect())?)
 }
 
 impl Group {
-    pub(super) fn of_input(&self, wanted: &Wanted) -> Wanted {
-        Wanted { first: None, ..wanted.of_input(|at| self.keys.get(at)?.column()) }
+    pub(super) fn input_hints(&self, hints: &RowHints) -> RowHints {
+        RowHints { first: None, ..hints.map_to_input(|at| self.keys.get(at)?.column()) }
     }
 
-    pub(super) fn apply(&self, rows: &RecordBatch, arguments: &Arguments<'_>, schema: &SchemaRef) -> Step<RecordBatch> {
+    pub(super) fn apply(
+        &self,
+        rows: &RecordBatch,
+        arguments: &Arguments<'_>,
+        schema: &SchemaRef,
+    ) -> RunResult<RecordBatch> {
         let keys = formula::columns(&self.keys, rows, arguments)?;
         // Without keys there is exactly one group, even for empty input.
         let groups = if keys.is_empty() { vec![(0..).take(rows.num_rows()).collect()] } else { groups(&keys)? };
@@ -53,8 +58,8 @@ impl Group {
 }
 
 /// Returns the row positions of each group.
-fn groups(keys: &[ArrayRef]) -> Step<Vec<Vec<u32>>> {
-    let keys = comparable(keys)?.convert_columns(keys)?;
+fn groups(keys: &[ArrayRef]) -> RunResult<Vec<Vec<u32>>> {
+    let keys = row_converter(keys)?.convert_columns(keys)?;
     let (mut groups, mut numbers) = (Vec::<Vec<u32>>::new(), HashMap::new());
     for (at, key) in (0..).zip(&keys) {
         let number = *numbers.entry(key).or_insert(groups.len());
@@ -65,9 +70,9 @@ fn groups(keys: &[ArrayRef]) -> Step<Vec<Vec<u32>>> {
 }
 
 impl Function {
-    fn apply(&self, rows: &RecordBatch, groups: &[Vec<u32>], arguments: &Arguments<'_>) -> Step<ArrayRef> {
+    fn apply(&self, rows: &RecordBatch, groups: &[Vec<u32>], arguments: &Arguments<'_>) -> RunResult<ArrayRef> {
         let values = formula::columns(&self.arguments, rows, arguments)?;
-        let filter = self.filter.as_ref().map(|filter| filter.holds(rows, arguments)).transpose()?;
+        let filter = self.filter.as_ref().map(|filter| filter.evaluate_condition(rows, arguments)).transpose()?;
         let counts = |at: &u32| filter.as_ref().is_none_or(|f| f.is_valid(*at as usize) && f.value(*at as usize));
         let mut results = Vec::with_capacity(groups.len());
         for group in groups {

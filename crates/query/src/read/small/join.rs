@@ -4,9 +4,9 @@
 //! matches.
 
 use super::formula::{self, Formula};
-use super::group::comparable;
-use super::node::{self, Node, Rows, Wanted};
-use super::{Run, Step, Stop};
+use super::group::row_converter;
+use super::node::{self, Node, RowHints, Rows};
+use super::{RunContext, RunError, RunResult};
 use datafusion::arrow::array::{ArrayRef, RecordBatch, UInt32Array};
 use datafusion::arrow::compute::take_arrays;
 use datafusion::arrow::datatypes::SchemaRef;
@@ -36,7 +36,7 @@ pub(super) struct Join {
 }
 
 /// The rows of one side and their join keys.
-struct Read {
+struct SideRows {
     rows: Rows,
     keys: Vec<ArrayRef>,
 }
@@ -45,54 +45,61 @@ struct Read {
 type Pair = (u32, Option<u32>);
 
 impl Side {
-    async fn read(&self, run: &mut Run<'_>, wanted: Wanted) -> Step<Read> {
-        let rows = self.node.run(run, wanted).await?;
-        Ok(Read { keys: formula::columns(&self.keys, &rows.batch, &run.arguments)?, rows })
+    async fn read(&self, run: &mut RunContext<'_>, hints: RowHints) -> RunResult<SideRows> {
+        let rows = self.node.run(run, hints).await?;
+        Ok(SideRows { keys: formula::columns(&self.keys, &rows.batch, &run.arguments)?, rows })
     }
 
-    async fn partners(&self, run: &mut Run<'_>, of: &Read, Wanted { mut values, .. }: Wanted) -> Step<Read> {
-        values.extend(self.keys.iter().zip(&of.keys).filter_map(|(key, found)| Some((key.column()?, found.clone()))));
-        self.read(run, Wanted { values, first: None }).await
+    async fn read_matching(
+        &self,
+        run: &mut RunContext<'_>,
+        other_side: &SideRows,
+        RowHints { mut values, .. }: RowHints,
+    ) -> RunResult<SideRows> {
+        values.extend(
+            self.keys.iter().zip(&other_side.keys).filter_map(|(key, found)| Some((key.column()?, found.clone()))),
+        );
+        self.read(run, RowHints { values, first: None }).await
     }
 }
 
 impl Join {
     /// Splits the hints between the two sides.
-    fn of_sides(&self, wanted: &Wanted) -> (Wanted, Wanted) {
+    fn split_hints(&self, hints: &RowHints) -> (RowHints, RowHints) {
         let width = self.left.node.schema.fields().len();
         let right =
-            if self.kind == Kind::Inner { wanted.of_input(|at| at.checked_sub(width)) } else { Wanted::default() };
-        (wanted.of_input(|at| (at < width).then_some(at)), right)
+            if self.kind == Kind::Inner { hints.map_to_input(|at| at.checked_sub(width)) } else { RowHints::default() };
+        (hints.map_to_input(|at| (at < width).then_some(at)), right)
     }
 
     /// Returns the cost of reading each side first. Left and anti joins must start from the left, to find unmatched
     /// rows.
-    fn costs(&self, run: &Run<'_>, (left, right): &(Wanted, Wanted)) -> Step<(u64, u64)> {
+    fn costs(&self, run: &RunContext<'_>, (left, right): &(RowHints, RowHints)) -> RunResult<(u64, u64)> {
         let right =
             if matches!(self.kind, Kind::Inner | Kind::Semi) { self.right.node.cost(run, right)? } else { u64::MAX };
         Ok((self.left.node.cost(run, left)?, right))
     }
 
-    pub(super) fn cost(&self, run: &Run<'_>, wanted: &Wanted) -> Step<u64> {
-        self.costs(run, &self.of_sides(wanted)).map(|(left, right)| left.min(right))
+    pub(super) fn cost(&self, run: &RunContext<'_>, hints: &RowHints) -> RunResult<u64> {
+        self.costs(run, &self.split_hints(hints)).map(|(left, right)| left.min(right))
     }
 
-    pub(super) async fn run(&self, run: &mut Run<'_>, wanted: &Wanted, schema: &SchemaRef) -> Step<Rows> {
-        let wanted = self.of_sides(wanted);
-        let costs = self.costs(run, &wanted)?;
+    pub(super) async fn run(&self, run: &mut RunContext<'_>, hints: &RowHints, schema: &SchemaRef) -> RunResult<Rows> {
+        let hints = self.split_hints(hints);
+        let costs = self.costs(run, &hints)?;
         let (left, right);
         if costs.0 <= costs.1 {
-            left = self.left.read(run, wanted.0).await?;
-            right = self.right.partners(run, &left, wanted.1).await?;
+            left = self.left.read(run, hints.0).await?;
+            right = self.right.read_matching(run, &left, hints.1).await?;
         } else {
-            right = self.right.read(run, wanted.1).await?;
-            left = self.left.partners(run, &right, wanted.0).await?;
+            right = self.right.read(run, hints.1).await?;
+            left = self.left.read_matching(run, &right, hints.0).await?;
         }
-        let is_cut = left.rows.is_cut || right.rows.is_cut;
-        let mut pairs = equal(run, &left, &right)?;
+        let is_truncated = left.rows.is_truncated || right.rows.is_truncated;
+        let mut pairs = matching_pairs(run, &left, &right)?;
         let (left, right) = (&left.rows.batch, &right.rows.batch);
         if let Some(filter) = &self.filter {
-            let holds = filter.holds(&side_by_side(left, right, &pairs, &self.pairs)?, &run.arguments)?;
+            let holds = filter.evaluate_condition(&combine_rows(left, right, &pairs, &self.pairs)?, &run.arguments)?;
             pairs = pairs.into_iter().zip(&holds).filter_map(|(pair, holds)| holds?.then_some(pair)).collect();
         }
         let mut has_partner = vec![false; left.num_rows()];
@@ -101,20 +108,20 @@ impl Join {
             |partner: bool| (0u32..).zip(&has_partner).filter(move |(_, has)| **has == partner).map(|(at, _)| at);
         let batch = match self.kind {
             Kind::Semi | Kind::Anti => node::take(left, &with(self.kind == Kind::Semi).collect())?,
-            Kind::Inner => side_by_side(left, right, &pairs, schema)?,
+            Kind::Inner => combine_rows(left, right, &pairs, schema)?,
             Kind::Left => {
                 pairs.extend(with(false).map(|at| (at, None)));
                 pairs.sort_unstable();
-                side_by_side(left, right, &pairs, schema)?
+                combine_rows(left, right, &pairs, schema)?
             }
         };
-        Ok(Rows { batch, is_cut })
+        Ok(Rows { batch, is_truncated })
     }
 }
 
 /// Returns the pairs of rows whose keys are equal and not NULL.
-fn equal(run: &mut Run<'_>, left: &Read, right: &Read) -> Step<Vec<Pair>> {
-    let converter = comparable(&left.keys)?;
+fn matching_pairs(run: &mut RunContext<'_>, left: &SideRows, right: &SideRows) -> RunResult<Vec<Pair>> {
+    let converter = row_converter(&left.keys)?;
     let (left_keys, right_keys) = (converter.convert_columns(&left.keys)?, converter.convert_columns(&right.keys)?);
     let mut by_key: HashMap<_, Vec<u32>> = HashMap::new();
     for (at, key) in (0u32..).zip(&right_keys) {
@@ -126,15 +133,15 @@ fn equal(run: &mut Run<'_>, left: &Read, right: &Read) -> Step<Vec<Pair>> {
     for (at, key) in (0u32..).zip(&left_keys) {
         pairs.extend(by_key.get(&key).into_iter().flatten().map(|partner| (at, Some(*partner))));
         if pairs.len() > run.rows_left {
-            return Err(Stop::GaveUp);
+            return Err(RunError::Fallback);
         }
     }
-    let each = |side: &Read| side.rows.batch.get_array_memory_size() / side.rows.batch.num_rows().max(1);
+    let each = |side: &SideRows| side.rows.batch.get_array_memory_size() / side.rows.batch.num_rows().max(1);
     run.spend(pairs.len(), pairs.len() * (each(left) + each(right)))?;
     Ok(pairs)
 }
 
-fn side_by_side(left: &RecordBatch, right: &RecordBatch, pairs: &[Pair], schema: &SchemaRef) -> Step<RecordBatch> {
+fn combine_rows(left: &RecordBatch, right: &RecordBatch, pairs: &[Pair], schema: &SchemaRef) -> RunResult<RecordBatch> {
     let mut columns = take_arrays(left.columns(), &pairs.iter().map(|pair| pair.0).collect::<UInt32Array>(), None)?;
     columns.extend(take_arrays(right.columns(), &pairs.iter().map(|pair| pair.1).collect::<UInt32Array>(), None)?);
     node::batch(schema, columns, pairs.len())

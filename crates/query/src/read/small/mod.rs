@@ -7,7 +7,7 @@
 //! run time.
 //!
 //! Invariant: a run either returns the query's result or falls back, and has no side effects. It falls back if it
-//! exceeds [`ROWS`], [`BYTES`] or [`TIME`], or if an expression fails. The query then runs on the general path, in the
+//! exceeds [`MAX_RUN_ROWS`], [`MAX_RUN_BYTES`] or [`MAX_RUN_TIME`], or if an expression fails. The query then runs on the general path, in the
 //! same snapshot.
 
 mod compile;
@@ -26,24 +26,24 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::logical_expr::execution_props::ExecutionProps;
 use formula::Arguments;
-use node::{Node, Wanted};
+use node::{Node, RowHints};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 /// Maximum number of rows that the scans and joins of one run may produce.
-const ROWS: usize = 4096;
+const MAX_RUN_ROWS: usize = 4096;
 
 /// Maximum total size of those rows.
-const BYTES: usize = 4 << 20;
+const MAX_RUN_BYTES: usize = 4 << 20;
 
 /// Maximum duration of a run. Only the general path checks for cancellation.
-const TIME: Duration = Duration::from_millis(100);
+const MAX_RUN_TIME: Duration = Duration::from_millis(100);
 
 /// Number of executions that use the general path after a fallback.
-const REST: u32 = 16;
+const FALLBACK_BACKOFF_RUNS: u32 = 16;
 
 /// A run shorter than this does not noticeably delay other connections on its thread.
-const BRIEF: Duration = Duration::from_millis(1);
+const BRIEF_RUN_THRESHOLD: Duration = Duration::from_millis(1);
 
 /// A query compiled for the fast path.
 pub(crate) struct SmallPlan {
@@ -52,47 +52,48 @@ pub(crate) struct SmallPlan {
     root: Node,
     props: ExecutionProps,
     /// Number of executions to skip before trying the fast path again.
-    rest: AtomicU32,
+    runs_to_skip: AtomicU32,
     /// Duration of the last run in microseconds, or `u32::MAX` if it fell back or there was none.
-    took: AtomicU32,
+    last_run_micros: AtomicU32,
 }
 
 /// The reason why a run produced no result.
-enum Stop {
-    GaveUp,
+enum RunError {
+    Fallback,
     /// A site returned an error, which the transaction has already recorded.
     Failed(Error),
 }
 
-impl From<DataFusionError> for Stop {
+impl From<DataFusionError> for RunError {
     fn from(_: DataFusionError) -> Self {
-        Stop::GaveUp
+        RunError::Fallback
     }
 }
 
-impl From<ArrowError> for Stop {
+impl From<ArrowError> for RunError {
     fn from(_: ArrowError) -> Self {
-        Stop::GaveUp
+        RunError::Fallback
     }
 }
 
-type Step<T> = std::result::Result<T, Stop>;
+type RunResult<T> = std::result::Result<T, RunError>;
 
 /// The context and remaining budget of one run.
-struct Run<'a> {
+struct RunContext<'a> {
     txn: &'a dyn Transaction,
     cluster: &'a dyn Cluster,
     arguments: Arguments<'a>,
     rows_left: usize,
     bytes_left: usize,
     fragments: usize,
-    began: Instant,
+    started_at: Instant,
 }
 
-impl Run<'_> {
-    fn spend(&mut self, rows: usize, bytes: usize) -> Step<()> {
+impl RunContext<'_> {
+    fn spend(&mut self, rows: usize, bytes: usize) -> RunResult<()> {
         let left = self.rows_left.checked_sub(rows).zip(self.bytes_left.checked_sub(bytes));
-        (self.rows_left, self.bytes_left) = left.filter(|_| self.began.elapsed() < TIME).ok_or(Stop::GaveUp)?;
+        (self.rows_left, self.bytes_left) =
+            left.filter(|_| self.started_at.elapsed() < MAX_RUN_TIME).ok_or(RunError::Fallback)?;
         Ok(())
     }
 }
@@ -100,24 +101,30 @@ impl Run<'_> {
 impl SmallPlan {
     /// Compiles an optimized plan with `parameters` unbound parameters. Returns `None` if the plan needs the general
     /// path.
-    pub(crate) fn of(
+    pub(crate) fn try_compile(
         plan: &LogicalPlan,
         parameters: usize,
         state: &SessionState,
         cluster: &dyn Cluster,
     ) -> Option<Self> {
-        if crate::pg::plan_asks_session(plan) || super::apply::occurs(plan) {
+        if crate::pg::plan_depends_on_session(plan) || super::apply::plan_contains_apply(plan) {
             return None;
         }
         let props = state.execution_props().clone();
         let mut compiler = compile::Compiler { cluster, props: &props, parameters, subqueries: vec![] };
         let root = compiler.node(plan)?;
-        Some(SmallPlan { subqueries: compiler.subqueries, root, props, rest: 0.into(), took: u32::MAX.into() })
+        Some(SmallPlan {
+            subqueries: compiler.subqueries,
+            root,
+            props,
+            runs_to_skip: 0.into(),
+            last_run_micros: u32::MAX.into(),
+        })
     }
 
     /// Returns true if the next run is likely to be short.
     pub(crate) fn is_brief(&self) -> bool {
-        u128::from(self.took.load(Ordering::Relaxed)) < BRIEF.as_micros()
+        u128::from(self.last_run_micros.load(Ordering::Relaxed)) < BRIEF_RUN_THRESHOLD.as_micros()
     }
 
     /// Runs the query. Returns `None` if the caller must fall back to the general path.
@@ -130,39 +137,48 @@ impl SmallPlan {
         cluster: &dyn Cluster,
         values: Vec<ScalarValue>,
     ) -> Result<Option<RecordBatch>> {
-        if self.rest.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |rest| rest.checked_sub(1)).is_ok() {
+        if self.runs_to_skip.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |skips| skips.checked_sub(1)).is_ok() {
             return Ok(None);
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         let arguments = Arguments { values, props: &self.props };
-        let mut run = Run { txn, cluster, arguments, rows_left: ROWS, bytes_left: BYTES, fragments: 0, began };
-        let answer = self.answer(&mut run).await;
-        crate::metrics::small_plan(answer.is_ok());
-        match answer {
+        let mut run = RunContext {
+            txn,
+            cluster,
+            arguments,
+            rows_left: MAX_RUN_ROWS,
+            bytes_left: MAX_RUN_BYTES,
+            fragments: 0,
+            started_at,
+        };
+        let result = self.evaluate(&mut run).await;
+        crate::metrics::record_small_plan(result.is_ok());
+        match result {
             Ok(batch) => {
-                self.took.store(began.elapsed().as_micros().try_into().unwrap_or(u32::MAX), Ordering::Relaxed);
-                crate::metrics::statement_over(run.fragments);
+                self.last_run_micros
+                    .store(started_at.elapsed().as_micros().try_into().unwrap_or(u32::MAX), Ordering::Relaxed);
+                crate::metrics::record_statement(run.fragments);
                 Ok(Some(batch))
             }
-            Err(Stop::GaveUp) => {
-                self.took.store(u32::MAX, Ordering::Relaxed);
-                self.rest.store(REST, Ordering::Relaxed);
+            Err(RunError::Fallback) => {
+                self.last_run_micros.store(u32::MAX, Ordering::Relaxed);
+                self.runs_to_skip.store(FALLBACK_BACKOFF_RUNS, Ordering::Relaxed);
                 Ok(None)
             }
-            Err(Stop::Failed(error)) => Err(error),
+            Err(RunError::Failed(error)) => Err(error),
         }
     }
 
-    async fn answer(&self, run: &mut Run<'_>) -> Step<RecordBatch> {
+    async fn evaluate(&self, run: &mut RunContext<'_>) -> RunResult<RecordBatch> {
         for subquery in &self.subqueries {
-            let batch = subquery.run(run, Wanted::default()).await?.batch;
+            let batch = subquery.run(run, RowHints::default()).await?.batch;
             run.arguments.values.push(match (batch.num_rows(), batch.columns()) {
                 (0, [column]) => ScalarValue::try_from(column.data_type())?,
                 (1, [column]) => ScalarValue::try_from_array(column, 0)?,
-                _ => return Err(Stop::GaveUp),
+                _ => return Err(RunError::Fallback),
             });
         }
-        let rows = self.root.run(run, Wanted::default()).await?;
+        let rows = self.root.run(run, RowHints::default()).await?;
         run.spend(0, 0).map(|()| rows.batch)
     }
 }

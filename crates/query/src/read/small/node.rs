@@ -1,12 +1,12 @@
 //! The operators of a small plan, and the hints that they pass to their inputs.
 //!
-//! Invariant: [`Wanted`] allows an operator to return fewer rows, but never requires it to.
+//! Invariant: [`RowHints`] allows an operator to return fewer rows, but never requires it to.
 
 use super::formula::{self, Formula};
 use super::group::Group;
 use super::join::Join;
 use super::scan::Scan;
-use super::{Run, Step, Stop};
+use super::{RunContext, RunError, RunResult};
 use datafusion::arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
 use datafusion::arrow::compute::{SortColumn, SortOptions, filter_record_batch, lexsort_to_indices, take_arrays};
 use datafusion::arrow::datatypes::{Schema, SchemaRef};
@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 
 /// Factor by which the row limit grows when too few rows remain after filtering.
-const GROWTH: usize = 4;
+const LIMIT_GROWTH_FACTOR: usize = 4;
 
 pub(super) struct Node {
     pub(super) operator: Box<Operator>,
@@ -35,82 +35,85 @@ pub(super) enum Operator {
 
 /// Hints about which rows the consumer needs.
 #[derive(Clone, Default)]
-pub(super) struct Wanted {
+pub(super) struct RowHints {
     /// Only rows that have one of the given non-NULL values in each listed column are needed.
     pub(super) values: Vec<(usize, ArrayRef)>,
     /// Probably only the first rows in some order are needed.
-    pub(super) first: Option<First>,
+    pub(super) first: Option<TopK>,
 }
 
 /// A request for the first `rows` rows in the given order. If `order` is empty, any rows will do.
 #[derive(Clone)]
-pub(super) struct First {
+pub(super) struct TopK {
     pub(super) rows: usize,
     pub(super) order: Vec<(usize, SortOptions)>,
 }
 
-impl Wanted {
+impl RowHints {
     /// Translates the hints for an input. `position` maps an output column to its input column, if there is one.
-    pub(super) fn of_input(&self, position: impl Fn(usize) -> Option<usize>) -> Wanted {
+    pub(super) fn map_to_input(&self, position: impl Fn(usize) -> Option<usize>) -> RowHints {
         let first = self.first.as_ref().and_then(|first| {
             let order = first.order.iter().map(|(at, options)| Some((position(*at)?, *options)));
-            Some(First { rows: first.rows, order: order.collect::<Option<_>>()? })
+            Some(TopK { rows: first.rows, order: order.collect::<Option<_>>()? })
         });
         let values = self.values.iter().filter_map(|(at, values)| Some((position(*at)?, values.clone())));
-        Wanted { values: values.collect(), first }
+        RowHints { values: values.collect(), first }
     }
 }
 
 /// The output of an operator.
 pub(super) struct Rows {
     pub(super) batch: RecordBatch,
-    /// True if rows may be missing. No missing row sorts before a returned row in the order of [`Wanted::first`].
-    pub(super) is_cut: bool,
+    /// True if rows may be missing. No missing row sorts before a returned row in the order of [`RowHints::first`].
+    pub(super) is_truncated: bool,
 }
 
 impl Rows {
     fn all(batch: RecordBatch) -> Rows {
-        Rows { batch, is_cut: false }
+        Rows { batch, is_truncated: false }
     }
 }
 
 /// Builds a batch, which may have no columns. The run falls back if the column types differ from the schema.
-pub(super) fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Step<RecordBatch> {
+pub(super) fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> RunResult<RecordBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     Ok(RecordBatch::try_new_with_options(schema.clone(), columns, &options)?)
 }
 
 /// Returns the rows at the given positions.
-pub(super) fn take(rows: &RecordBatch, positions: &UInt32Array) -> Step<RecordBatch> {
+pub(super) fn take(rows: &RecordBatch, positions: &UInt32Array) -> RunResult<RecordBatch> {
     batch(rows.schema_ref(), take_arrays(rows.columns(), positions, None)?, positions.len())
 }
 
 impl Node {
     /// Estimates how many rows must be read before any can be used for a lookup.
-    pub(super) fn cost(&self, run: &Run<'_>, wanted: &Wanted) -> Step<u64> {
+    pub(super) fn cost(&self, run: &RunContext<'_>, hints: &RowHints) -> RunResult<u64> {
         match &*self.operator {
             Operator::OneRow => Ok(1),
-            Operator::Scan(scan) => scan.cost(run, wanted),
-            Operator::Filter(input, _) => input.cost(run, wanted),
-            Operator::Project(input, formulas) => input.cost(run, &wanted.of_input(|at| formulas[at].column())),
+            Operator::Scan(scan) => scan.cost(run, hints),
+            Operator::Filter(input, _) => input.cost(run, hints),
+            Operator::Project(input, formulas) => input.cost(run, &hints.map_to_input(|at| formulas[at].column())),
             // These operators do not support lookups, so they are best read first.
             Operator::Sort { .. } | Operator::Limit { .. } => Ok(0),
-            Operator::Group(group) => group.input.cost(run, &group.of_input(wanted)),
-            Operator::Join(join) => join.cost(run, wanted),
+            Operator::Group(group) => group.input.cost(run, &group.input_hints(hints)),
+            Operator::Join(join) => join.cost(run, hints),
         }
     }
 
-    pub(super) fn run<'a>(&'a self, run: &'a mut Run<'_>, wanted: Wanted) -> BoxFuture<'a, Step<Rows>> {
+    pub(super) fn run<'a>(&'a self, run: &'a mut RunContext<'_>, hints: RowHints) -> BoxFuture<'a, RunResult<Rows>> {
         Box::pin(async move {
             Ok(match &*self.operator {
                 Operator::OneRow => Rows::all(batch(&self.schema, vec![], 1)?),
-                Operator::Scan(scan) => scan.run(run, &wanted, &self.schema).await?,
+                Operator::Scan(scan) => scan.run(run, &hints, &self.schema).await?,
                 Operator::Filter(input, condition) => {
-                    let Rows { batch, is_cut } = input.run(run, wanted).await?;
-                    Rows { batch: filter_record_batch(&batch, &condition.holds(&batch, &run.arguments)?)?, is_cut }
+                    let Rows { batch, is_truncated } = input.run(run, hints).await?;
+                    Rows {
+                        batch: filter_record_batch(&batch, &condition.evaluate_condition(&batch, &run.arguments)?)?,
+                        is_truncated,
+                    }
                 }
                 Operator::Project(input, formulas) => {
-                    let rows = input.run(run, wanted.of_input(|at| formulas[at].column())).await?;
+                    let rows = input.run(run, hints.map_to_input(|at| formulas[at].column())).await?;
                     let columns = formula::columns(formulas, &rows.batch, &run.arguments)?;
                     let computed = formulas.iter().zip(&columns).filter(|(formula, _)| formula.column().is_none());
                     run.spend(0, computed.map(|(_, column)| column.get_array_memory_size()).sum())?;
@@ -118,59 +121,60 @@ impl Node {
                 }
                 Operator::Sort { input, by, fetch } => {
                     // A parameterized LIMIT is not pushed into the sort below it, so take it from the hints.
-                    let asked = wanted.first.filter(|first| first.order.is_empty() && fetch.is_none()).map(|f| f.rows);
-                    let batch = input.sorted(run, by, fetch.or(asked)).await?;
-                    Rows { is_cut: asked == Some(batch.num_rows()), batch }
+                    let hinted_limit =
+                        hints.first.filter(|first| first.order.is_empty() && fetch.is_none()).map(|f| f.rows);
+                    let batch = input.run_sorted(run, by, fetch.or(hinted_limit)).await?;
+                    Rows { is_truncated: hinted_limit == Some(batch.num_rows()), batch }
                 }
                 Operator::Limit { input, skip, fetch } => {
                     let (skip, fetch) = (count(skip.as_ref(), run)?.unwrap_or(0), count(fetch.as_ref(), run)?);
                     let end = fetch.map(|fetch| fetch.saturating_add(skip));
-                    let batch = input.with_first(run, end.map(|rows| First { rows, order: vec![] })).await?;
+                    let batch = input.run_top_k(run, end.map(|rows| TopK { rows, order: vec![] })).await?;
                     let end = end.unwrap_or(usize::MAX).min(batch.num_rows());
                     Rows::all(batch.slice(skip.min(end), end.saturating_sub(skip)))
                 }
                 Operator::Group(group) => {
-                    let rows = group.input.run(run, group.of_input(&wanted)).await?;
+                    let rows = group.input.run(run, group.input_hints(&hints)).await?;
                     Rows::all(group.apply(&rows.batch, &run.arguments, &self.schema)?)
                 }
-                Operator::Join(join) => join.run(run, &wanted, &self.schema).await?,
+                Operator::Join(join) => join.run(run, &hints, &self.schema).await?,
             })
         })
     }
 
     /// Returns a batch that includes the requested first rows, or all rows if `first` is `None`.
-    async fn with_first(&self, run: &mut Run<'_>, mut first: Option<First>) -> Step<RecordBatch> {
+    async fn run_top_k(&self, run: &mut RunContext<'_>, mut first: Option<TopK>) -> RunResult<RecordBatch> {
         let needed = first.as_ref().map_or(0, |first| first.rows);
         loop {
-            let rows = self.run(run, Wanted { values: vec![], first: first.clone() }).await?;
+            let rows = self.run(run, RowHints { values: vec![], first: first.clone() }).await?;
             match &mut first {
-                Some(first) if rows.is_cut && rows.batch.num_rows() < needed => first.rows *= GROWTH,
+                Some(first) if rows.is_truncated && rows.batch.num_rows() < needed => first.rows *= LIMIT_GROWTH_FACTOR,
                 _ => return Ok(rows.batch),
             }
         }
     }
 
-    async fn sorted(
+    async fn run_sorted(
         &self,
-        run: &mut Run<'_>,
+        run: &mut RunContext<'_>,
         by: &[(Formula, SortOptions)],
         fetch: Option<usize>,
-    ) -> Step<RecordBatch> {
+    ) -> RunResult<RecordBatch> {
         let order = by.iter().map(|(key, options)| Some((key.column()?, *options))).collect::<Option<Vec<_>>>();
-        let rows = self.with_first(run, fetch.zip(order).map(|(rows, order)| First { rows, order })).await?;
+        let rows = self.run_top_k(run, fetch.zip(order).map(|(rows, order)| TopK { rows, order })).await?;
         let column = |(key, options): &(Formula, SortOptions)| {
-            Ok(SortColumn { values: key.values(&rows, &run.arguments)?, options: Some(*options) })
+            Ok(SortColumn { values: key.evaluate(&rows, &run.arguments)?, options: Some(*options) })
         };
-        take(&rows, &lexsort_to_indices(&by.iter().map(column).collect::<Step<Vec<_>>>()?, fetch)?)
+        take(&rows, &lexsort_to_indices(&by.iter().map(column).collect::<RunResult<Vec<_>>>()?, fetch)?)
     }
 }
 
 /// Evaluates a LIMIT or OFFSET.
-fn count(formula: Option<&Formula>, run: &Run<'_>) -> Step<Option<usize>> {
+fn count(formula: Option<&Formula>, run: &RunContext<'_>) -> RunResult<Option<usize>> {
     let Some(formula) = formula else { return Ok(None) };
-    let values = formula.values(&batch(&Arc::new(Schema::empty()), vec![], 1)?, &run.arguments)?;
+    let values = formula.evaluate(&batch(&Arc::new(Schema::empty()), vec![], 1)?, &run.arguments)?;
     match ScalarValue::try_from_array(&values, 0)? {
-        ScalarValue::Int64(count) => count.map(usize::try_from).transpose().map_err(|_| Stop::GaveUp),
-        _ => Err(Stop::GaveUp),
+        ScalarValue::Int64(count) => count.map(usize::try_from).transpose().map_err(|_| RunError::Fallback),
+        _ => Err(RunError::Fallback),
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! Invariant: as in other scans, predicates are used only as necessary conditions, and are evaluated again above.
 
-use super::node::{self, First, Rows, Wanted};
-use super::{ROWS, Run, Step, Stop};
-use crate::read::access::Access;
+use super::node::{self, RowHints, Rows, TopK};
+use super::{MAX_RUN_ROWS, RunContext, RunError, RunResult};
+use crate::read::access::AccessPath;
 use crate::read::{predicate, size};
 use crate::rows;
 use atoll_model::{ColumnId, Domain, SqlType, Table, Value};
@@ -20,7 +20,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// Assumed number of join matches per row. Starting a join with a full scan means looking up all of them.
-const PARTNERS: u64 = 16;
+const ASSUMED_MATCHES_PER_ROW: u64 = 16;
 
 pub(super) struct Scan {
     pub(super) table: Arc<Table>,
@@ -32,18 +32,18 @@ pub(super) struct Scan {
 }
 
 /// The fragments and access path chosen for one run.
-struct Path<'w> {
+struct ScanChoice<'w> {
     fragments: Vec<usize>,
-    access: Access,
+    access: AccessPath,
     /// Set if the first rows of each range are the requested ones. The flag is true if the ranges must be read
     /// backwards.
-    first: Option<(&'w First, bool)>,
+    first: Option<(&'w TopK, bool)>,
     /// The estimated number of rows to read.
     rows: u64,
 }
 
 /// Returns true if the store and Arrow agree on equality and ordering for this type.
-fn is_plain(ty: &SqlType) -> bool {
+fn has_consistent_ordering(ty: &SqlType) -> bool {
     use SqlType::{Bool, Date, Int2, Int4, Int8, Numeric, Text, Timestamp, TimestampTz, Uuid, Varchar};
     matches!(
         ty,
@@ -55,7 +55,7 @@ fn is_plain(ty: &SqlType) -> bool {
 fn domain(values: &ArrayRef, ty: &SqlType) -> Option<Domain> {
     // Text that is compared with a UUID may not be a valid UUID, and then cannot be looked up.
     let fits = |value: &Value| !matches!((ty, value), (SqlType::Uuid, Value::Text(text)) if text.len() != 36);
-    if !is_plain(ty) || *values.data_type() != ty.arrow() {
+    if !has_consistent_ordering(ty) || *values.data_type() != ty.arrow() {
         return None;
     }
     let valid = (0..values.len()).filter(|at| values.is_valid(*at));
@@ -66,68 +66,69 @@ fn domain(values: &ArrayRef, ty: &SqlType) -> Option<Domain> {
 }
 
 impl Scan {
-    fn path<'w>(&self, run: &Run<'_>, wanted: &'w Wanted) -> Step<Path<'w>> {
+    fn path<'w>(&self, run: &RunContext<'_>, hints: &'w RowHints) -> RunResult<ScanChoice<'w>> {
         let table = &self.table;
         let filters =
-            self.filters.iter().map(|filter| run.arguments.put_into(filter)).collect::<Result<Vec<_>, _>>()?;
+            self.filters.iter().map(|filter| run.arguments.substitute(filter)).collect::<Result<Vec<_>, _>>()?;
         let mut domains = predicate::domains(table, &filters);
-        for (at, values) in &wanted.values {
+        for (at, values) in &hints.values {
             let column = &table.columns[self.columns[*at]];
             if let Some(domain) = domain(values, &column.ty) {
                 predicate::narrow(&mut domains, column.id, domain);
             }
         }
         let mut fragments = table.reduce(&domains);
-        fragments.retain(|at| self.fragments.as_ref().is_none_or(|meant| meant.contains(at)));
+        fragments.retain(|at| self.fragments.as_ref().is_none_or(|selected| selected.contains(at)));
         let all = fragments.iter().map(|at| run.cluster.sites().statistics(table, table.fragments[*at].id).rows).sum();
-        let mut access = Access::choose(table, &domains, all);
-        let mut rows = size::rows_along(&access, all);
-        let first = wanted.first.as_ref().filter(|first| first.rows < ROWS && !access.unique).and_then(|first| {
-            let order = access.index.and_then(|id| table.index(id)).map_or(&table.key, |index| &index.columns);
-            let along = |order| self.direction(order, first);
-            if let Some(reverse) = along(order).or_else(|| along(&order[access.equal..])) {
-                return Some((first, reverse));
-            }
-            let mut indexes = table.indexes.iter().filter(|_| !access.is_bounded());
-            let (index, reverse) = indexes.find_map(|index| Some((index, along(&index.columns)?)))?;
-            let whole = Access { index: Some(index.id), ..Access::whole() };
-            access = Access::along(&index.columns, whole.index, &domains).unwrap_or(whole);
-            Some((first, reverse))
-        });
+        let mut access = AccessPath::choose(table, &domains, all);
+        let mut rows = size::estimate_access_rows(&access, all);
+        let first =
+            hints.first.as_ref().filter(|first| first.rows < MAX_RUN_ROWS && !access.unique).and_then(|first| {
+                let order = access.index.and_then(|id| table.index(id)).map_or(&table.key, |index| &index.columns);
+                let along = |order| self.direction(order, first);
+                if let Some(reverse) = along(order).or_else(|| along(&order[access.equality_columns..])) {
+                    return Some((first, reverse));
+                }
+                let mut indexes = table.indexes.iter().filter(|_| !access.is_bounded());
+                let (index, reverse) = indexes.find_map(|index| Some((index, along(&index.columns)?)))?;
+                let whole = AccessPath { index: Some(index.id), ..AccessPath::full_scan() };
+                access = AccessPath::for_key(&index.columns, whole.index, &domains).unwrap_or(whole);
+                Some((first, reverse))
+            });
         if let Some((first, _)) = first {
             rows = rows.min((first.rows * fragments.len() * access.ranges.len()) as u64);
         }
-        Ok(Path { fragments, access, first, rows })
+        Ok(ScanChoice { fragments, access, first, rows })
     }
 
     /// Returns whether an index must be read backwards to produce the requested order, or `None` if it cannot produce
     /// it.
-    fn direction(&self, order: &[ColumnId], first: &First) -> Option<bool> {
+    fn direction(&self, order: &[ColumnId], first: &TopK) -> Option<bool> {
         let reverse = first.order.first().is_some_and(|(_, options)| options.descending);
         let fits = first.order.iter().enumerate().all(|(nth, (at, options))| {
             let column = &self.table.columns[self.columns[*at]];
             order.get(nth) == Some(&column.id)
-                && is_plain(&column.ty)
+                && has_consistent_ordering(&column.ty)
                 && options.descending == reverse
                 && (column.not_null || options.nulls_first == reverse)
         });
         fits.then_some(reverse)
     }
 
-    pub(super) fn cost(&self, run: &Run<'_>, wanted: &Wanted) -> Step<u64> {
-        let path = self.path(run, wanted)?;
+    pub(super) fn cost(&self, run: &RunContext<'_>, hints: &RowHints) -> RunResult<u64> {
+        let path = self.path(run, hints)?;
         Ok(match path.first {
             Some((first, _)) => path.rows.min(first.rows as u64),
             None if path.access.is_bounded() => path.rows,
-            None => path.rows.saturating_mul(PARTNERS),
+            None => path.rows.saturating_mul(ASSUMED_MATCHES_PER_ROW),
         })
     }
 
-    pub(super) async fn run(&self, run: &mut Run<'_>, wanted: &Wanted, schema: &SchemaRef) -> Step<Rows> {
-        let Path { fragments, access, first, rows } = self.path(run, wanted)?;
+    pub(super) async fn run(&self, run: &mut RunContext<'_>, hints: &RowHints, schema: &SchemaRef) -> RunResult<Rows> {
+        let ScanChoice { fragments, access, first, rows } = self.path(run, hints)?;
         // Only the size of a full scan is known before reading.
         if !access.is_bounded() && rows > run.rows_left as u64 {
-            return Err(Stop::GaveUp);
+            return Err(RunError::Fallback);
         }
         run.spend(fragments.len() * access.ranges.len(), 0)?;
         run.fragments += fragments.len();
@@ -135,7 +136,7 @@ impl Scan {
         for at in fragments {
             let fragment = FragmentRef { table: self.table.clone(), at };
             if access.unique && access.index.is_none() {
-                batches.push(self.by_keys(run, &fragment, &access.ranges, schema).await?);
+                batches.push(self.get_by_keys(run, &fragment, &access.ranges, schema).await?);
                 continue;
             }
             for range in &access.ranges {
@@ -143,8 +144,8 @@ impl Scan {
                 let (columns, index, range) = (self.columns.clone(), access.index, range.clone());
                 let request =
                     ScanRequest { columns, index, range, reverse, limit: Some(limit), batch_size: limit.max(1) };
-                let (_, mut found) = run.txn.scan(&fragment, request).map_err(Stop::Failed)?;
-                while let Some(batch) = found.try_next().await.map_err(Stop::Failed)? {
+                let (_, mut found) = run.txn.scan(&fragment, request).map_err(RunError::Failed)?;
+                while let Some(batch) = found.try_next().await.map_err(RunError::Failed)? {
                     run.spend(batch.num_rows(), batch.get_array_memory_size())?;
                     batches.push(batch);
                 }
@@ -152,36 +153,36 @@ impl Scan {
         }
         let batch = concat_batches(schema, &batches)?;
         let Some((first, _)) = first.filter(|(first, _)| batch.num_rows() >= first.rows) else {
-            return Ok(Rows { batch, is_cut: false });
+            return Ok(Rows { batch, is_truncated: false });
         };
         if batch.num_rows() == first.rows || first.order.is_empty() {
-            return Ok(Rows { batch: batch.slice(0, first.rows), is_cut: true });
+            return Ok(Rows { batch: batch.slice(0, first.rows), is_truncated: true });
         }
         // An unread row of one range may sort before a row read from another range, but not before the overall first
         // rows.
         let column =
             |&(at, options): &(usize, _)| SortColumn { values: batch.column(at).clone(), options: Some(options) };
         let positions = lexsort_to_indices(&first.order.iter().map(column).collect::<Vec<_>>(), Some(first.rows))?;
-        Ok(Rows { batch: node::take(&batch, &positions)?, is_cut: true })
+        Ok(Rows { batch: node::take(&batch, &positions)?, is_truncated: true })
     }
 
     /// Fetches rows by complete primary key. A point lookup is cheaper than starting a scan.
-    async fn by_keys(
+    async fn get_by_keys(
         &self,
-        run: &mut Run<'_>,
-        of: &FragmentRef,
+        run: &mut RunContext<'_>,
+        fragment: &FragmentRef,
         keys: &[KeyRange],
         schema: &SchemaRef,
-    ) -> Step<RecordBatch> {
+    ) -> RunResult<RecordBatch> {
         let mut found: Vec<Vec<Value>> = Vec::with_capacity(keys.len());
         for key in keys {
-            let Bound::Included(key) = &key.lower else { return Err(Stop::GaveUp) };
-            if let Some(row) = run.txn.get(of, key).await.map_err(Stop::Failed)? {
+            let Bound::Included(key) = &key.lower else { return Err(RunError::Fallback) };
+            if let Some(row) = run.txn.get(fragment, key).await.map_err(RunError::Failed)? {
                 run.spend(1, row.iter().map(Value::size).sum())?;
                 found.push(self.columns.iter().map(|at| row[*at].clone()).collect());
             }
         }
         let types: Vec<SqlType> = self.columns.iter().map(|at| self.table.columns[*at].ty.clone()).collect();
-        rows::to_batch(schema, &types, &found).map_err(|_| Stop::GaveUp)
+        rows::to_batch(schema, &types, &found).map_err(|_| RunError::Fallback)
     }
 }

@@ -3,14 +3,14 @@
 use super::*;
 
 #[test]
-fn durations_have_postgresqls_units() {
-    assert_eq!(duration("1500"), Some(Duration::from_millis(1500)));
-    assert_eq!(duration("2min"), Some(Duration::from_secs(120)));
-    assert_eq!(duration("soon"), None);
+fn parses_postgresql_duration_units() {
+    assert_eq!(parse_duration("1500"), Some(Duration::from_millis(1500)));
+    assert_eq!(parse_duration("2min"), Some(Duration::from_secs(120)));
+    assert_eq!(parse_duration("soon"), None);
 }
 
 #[test]
-fn what_would_change_answers_is_refused() {
+fn rejects_unsupported_values() {
     let mut settings = Settings::new(Duration::from_secs(1), true);
     assert!(settings.set("timezone", Some("Nix/Da")).is_err());
     assert!(settings.set("datestyle", Some("Klingon")).is_err());
@@ -37,9 +37,9 @@ fn local_settings_end_with_the_transaction() -> Result<()> {
 }
 
 #[test]
-fn roles_are_set_apart() -> Result<()> {
+fn role_changes_only_through_set_role() -> Result<()> {
     let mut settings = Settings::new(Duration::from_secs(1), true);
-    settings.connected("ann", true);
+    settings.set_session_user("ann", true);
     assert!(settings.set("role", Some("bob")).is_err() && settings.set("session_authorization", Some("x")).is_err());
     settings.set_role(Some("bob"), false, true);
     settings.reset();

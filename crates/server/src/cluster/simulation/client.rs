@@ -17,13 +17,13 @@ use futures::TryStreamExt as _;
 use parking_lot::Mutex;
 
 use super::node::NODES;
-use crate::cluster::Place;
+use crate::cluster::AvailabilityWatch;
 
 const ACCOUNTS: u64 = 24;
-const EACH: u64 = 100;
+const INITIAL_BALANCE: u64 = 100;
 
 /// Number of clients on each node that transfer money.
-const MOVERS: u64 = 2;
+const TRANSFER_CLIENTS: u64 = 2;
 
 const SETUP: &str = "
     CREATE TABLE accounts (id int PRIMARY KEY, balance bigint NOT NULL) PARTITION BY HASH (id)
@@ -36,9 +36,9 @@ const SETUP: &str = "
 pub enum Phase {
     /// Clients transfer money while faults are injected.
     #[default]
-    Trouble,
+    Faults,
     /// Faults have ended, and the cluster must recover.
-    Settling,
+    Recovery,
 }
 
 /// The statistics of a run.
@@ -63,23 +63,23 @@ impl AddAssign for Counts {
 
 /// The records of all clients, which outlive every node.
 #[derive(Default)]
-pub struct Ledger(Mutex<Books>);
+pub struct Ledger(Mutex<LedgerState>);
 
 /// The outcomes of a series of numbered operations.
 #[derive(Default)]
-struct Account {
-    drawn: i64,
+struct OutcomeLog {
+    last_id: i64,
     acknowledged: BTreeSet<i64>,
     refused: BTreeSet<i64>,
 }
 
-impl Account {
-    fn draw(&mut self) -> i64 {
-        self.drawn += 1;
-        self.drawn
+impl OutcomeLog {
+    fn next_id(&mut self) -> i64 {
+        self.last_id += 1;
+        self.last_id
     }
 
-    fn note<T>(&mut self, id: i64, outcome: Result<T>) {
+    fn record<T>(&mut self, id: i64, outcome: Result<T>) {
         match outcome {
             Ok(_) => drop(self.acknowledged.insert(id)),
             Err(error) if error.outcome() == Outcome::Determinate => drop(self.refused.insert(id)),
@@ -89,10 +89,10 @@ impl Account {
 
     /// Compares the IDs that were read with the recorded outcomes, and describes any mismatch. `acknowledged` must have
     /// been captured before the read.
-    fn compare(&self, what: &str, acknowledged: &BTreeSet<i64>, there: &[Row]) -> Option<String> {
-        let there: BTreeSet<i64> = there.iter().filter_map(number).collect();
-        let lost: Vec<_> = acknowledged.difference(&there).collect();
-        let made: Vec<_> = self.refused.intersection(&there).collect();
+    fn compare(&self, what: &str, acknowledged: &BTreeSet<i64>, present: &[Row]) -> Option<String> {
+        let present: BTreeSet<i64> = present.iter().filter_map(number).collect();
+        let lost: Vec<_> = acknowledged.difference(&present).collect();
+        let made: Vec<_> = self.refused.intersection(&present).collect();
         let is_right = lost.is_empty() && made.is_empty();
         (!is_right).then(|| {
             format!("{what} {lost:?} were acknowledged but are missing; {made:?} were rejected but are present")
@@ -101,17 +101,17 @@ impl Account {
 }
 
 #[derive(Default)]
-struct Books {
+struct LedgerState {
     phase: Phase,
     is_set_up: bool,
-    transfers: Account,
-    tables: Account,
+    transfers: OutcomeLog,
+    tables: OutcomeLog,
     sums: usize,
     settled: BTreeSet<u16>,
     /// The first invariant violation, if any.
-    wrong: Option<String>,
+    violation: Option<String>,
     /// The latest status or error of each node.
-    complaints: [String; NODES as usize],
+    node_status: [String; NODES as usize],
 }
 
 impl Ledger {
@@ -128,120 +128,123 @@ impl Ledger {
         self.0.lock().settled.len()
     }
 
-    pub fn complaints(&self) -> String {
-        self.0.lock().complaints.iter().enumerate().map(|(at, text)| format!("node {}: {text}\n", at + 1)).collect()
+    pub fn status_report(&self) -> String {
+        self.0.lock().node_status.iter().enumerate().map(|(at, text)| format!("node {}: {text}\n", at + 1)).collect()
     }
 
     /// Returns an error if an invariant was violated.
     pub fn check(&self) -> std::result::Result<(), String> {
-        self.0.lock().wrong.clone().map_or(Ok(()), Err)
+        self.0.lock().violation.clone().map_or(Ok(()), Err)
     }
 
     pub fn counts(&self) -> Counts {
-        let books = self.0.lock();
-        let (transfers, refused) = (books.transfers.acknowledged.len(), books.transfers.refused.len());
-        let unknown = books.transfers.drawn as usize - transfers - refused;
-        Counts { transfers, refused, unknown, sums: books.sums, tables: books.tables.acknowledged.len() }
+        let state = self.0.lock();
+        let (transfers, refused) = (state.transfers.acknowledged.len(), state.transfers.refused.len());
+        let unknown = state.transfers.last_id as usize - transfers - refused;
+        Counts { transfers, refused, unknown, sums: state.sums, tables: state.tables.acknowledged.len() }
     }
 
     fn phase(&self) -> Phase {
         self.0.lock().phase
     }
 
-    fn is_wrong(&self, what: String) {
-        self.0.lock().wrong.get_or_insert(what);
+    fn record_violation(&self, what: String) {
+        self.0.lock().violation.get_or_insert(what);
     }
 
-    fn complain(&self, node: u16, what: impl Display) {
-        self.0.lock().complaints[usize::from(node) - 1] = what.to_string();
+    fn set_node_status(&self, node: u16, what: impl Display) {
+        self.0.lock().node_status[usize::from(node) - 1] = what.to_string();
     }
 }
 
 /// Runs a node's clients for the node's lifetime.
-pub async fn work(node: u16, place: Place, ledger: Arc<Ledger>) {
+pub async fn work(node: u16, availability: AvailabilityWatch, ledger: Arc<Ledger>) {
     if node == 1 && !ledger.0.lock().is_set_up {
-        set_up(&place, &ledger).await;
+        set_up(&availability, &ledger).await;
     }
     while !ledger.0.lock().is_set_up {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let mut clients = tokio::task::JoinSet::new();
-    for client in 0..MOVERS {
-        clients.spawn(move_money(node, client, place.clone(), ledger.clone()));
+    for client in 0..TRANSFER_CLIENTS {
+        clients.spawn(move_money(node, client, availability.clone(), ledger.clone()));
     }
-    clients.spawn(make_tables(node, place.clone(), ledger.clone()));
-    clients.spawn(look(node, place, ledger));
+    clients.spawn(make_tables(node, availability.clone(), ledger.clone()));
+    clients.spawn(check_totals(node, availability, ledger));
     while clients.join_next().await.is_some() {}
     std::future::pending().await
 }
 
-async fn set_up(place: &Place, ledger: &Ledger) {
-    let mut client = Client::new(place.clone());
+async fn set_up(availability: &AvailabilityWatch, ledger: &Ledger) {
+    let mut client = Client::new(availability.clone());
     client.wait_for_sites().await;
-    let fill = format!("INSERT INTO accounts SELECT g, {EACH} FROM generate_series(0, {}) g", ACCOUNTS - 1);
+    let fill = format!("INSERT INTO accounts SELECT g, {INITIAL_BALANCE} FROM generate_series(0, {}) g", ACCOUNTS - 1);
     for sql in SETUP.split(';').chain([fill.as_str()]) {
-        while let Err(error) = client.ask(sql).await {
+        while let Err(error) = client.query(sql).await {
             if error.outcome() != Outcome::Determinate {
-                return ledger.is_wrong(format!("{sql}: {error}"));
+                return ledger.record_violation(format!("{sql}: {error}"));
             }
-            ledger.complain(1, error);
+            ledger.set_node_status(1, error);
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
     ledger.0.lock().is_set_up = true;
 }
 
-async fn move_money(node: u16, number: u64, place: Place, ledger: Arc<Ledger>) {
-    let mut client = Client::new(place);
-    let mut rng = Rng::new(u64::from(node) * MOVERS + number);
-    while ledger.phase() == Phase::Trouble {
+async fn move_money(node: u16, number: u64, availability: AvailabilityWatch, ledger: Arc<Ledger>) {
+    let mut client = Client::new(availability);
+    let mut rng = Rng::new(u64::from(node) * TRANSFER_CLIENTS + number);
+    while ledger.phase() == Phase::Faults {
         tokio::time::sleep(Duration::from_millis(rng.between(5, 100))).await;
-        let id = ledger.0.lock().transfers.draw();
+        let id = ledger.0.lock().transfers.next_id();
         let (from, to, amount) = (rng.below(ACCOUNTS as usize), rng.below(ACCOUNTS as usize), rng.between(1, 9));
         let sql = format!(
             "UPDATE accounts SET balance = balance - {amount} WHERE id = {from};
              UPDATE accounts SET balance = balance + {amount} WHERE id = {to};
              INSERT INTO transfers VALUES ({id})"
         );
-        let outcome = client.ask(&sql).await;
-        ledger.0.lock().transfers.note(id, outcome);
+        let outcome = client.query(&sql).await;
+        ledger.0.lock().transfers.record(id, outcome);
     }
 }
 
 /// Creates tables at random intervals.
-async fn make_tables(node: u16, place: Place, ledger: Arc<Ledger>) {
-    let mut client = Client::new(place);
+async fn make_tables(node: u16, availability: AvailabilityWatch, ledger: Arc<Ledger>) {
+    let mut client = Client::new(availability);
     let mut rng = Rng::new(u64::from(node));
-    while ledger.phase() == Phase::Trouble {
+    while ledger.phase() == Phase::Faults {
         tokio::time::sleep(Duration::from_millis(rng.between(200, 6000))).await;
-        let id = ledger.0.lock().tables.draw();
-        let outcome = client.ask(&format!("CREATE TABLE made{id} (id int PRIMARY KEY)")).await;
-        ledger.0.lock().tables.note(id, outcome);
+        let id = ledger.0.lock().tables.next_id();
+        let outcome = client.query(&format!("CREATE TABLE made{id} (id int PRIMARY KEY)")).await;
+        ledger.0.lock().tables.record(id, outcome);
     }
 }
 
 /// Repeatedly reads the total of all accounts, and finally checks all data.
-async fn look(node: u16, place: Place, ledger: Arc<Ledger>) {
-    let mut client = Client::new(place);
+async fn check_totals(node: u16, availability: AvailabilityWatch, ledger: Arc<Ledger>) {
+    let mut client = Client::new(availability);
     loop {
         tokio::time::sleep(Duration::from_millis(50)).await;
         match client.number("SELECT sum(balance)::bigint FROM accounts").await {
-            Ok(sum) if sum == (ACCOUNTS * EACH) as i64 => {
+            Ok(sum) if sum == (ACCOUNTS * INITIAL_BALANCE) as i64 => {
                 ledger.0.lock().sums += 1;
-                ledger.complain(node, "waiting for the response to the query after the last sum");
+                ledger.set_node_status(node, "waiting for the response to the query after the last sum");
             }
             Ok(sum) => {
-                return ledger.is_wrong(format!("node {node} read a sum of {sum}, expected {}", ACCOUNTS * EACH));
+                return ledger.record_violation(format!(
+                    "node {node} read a sum of {sum}, expected {}",
+                    ACCOUNTS * INITIAL_BALANCE
+                ));
             }
-            Err(error) => ledger.complain(node, error),
+            Err(error) => ledger.set_node_status(node, error),
         }
-        if ledger.phase() == Phase::Settling {
+        if ledger.phase() == Phase::Recovery {
             match settled(&mut client, &ledger).await {
                 Ok(()) => {
                     ledger.0.lock().settled.insert(node);
-                    return ledger.complain(node, "healthy");
+                    return ledger.set_node_status(node, "healthy");
                 }
-                Err(error) => ledger.complain(node, error),
+                Err(error) => ledger.set_node_status(node, error),
             }
         }
     }
@@ -257,18 +260,18 @@ async fn settled(client: &mut Client, ledger: &Ledger) -> Result<()> {
     }
     // Operations acknowledged during the read need not be in its result.
     let (transfers, tables) = {
-        let books = ledger.0.lock();
-        (books.transfers.acknowledged.clone(), books.tables.acknowledged.clone())
+        let state = ledger.0.lock();
+        (state.transfers.acknowledged.clone(), state.tables.acknowledged.clone())
     };
-    let transferred = client.ask("SELECT id FROM transfers").await?;
+    let transferred = client.query("SELECT id FROM transfers").await?;
     let made = "SELECT substr(relname, 5)::bigint FROM pg_class WHERE relkind = 'r' AND relname LIKE 'made%'";
-    let made = client.ask(made).await?;
-    let books = ledger.0.lock();
-    let wrong = books.transfers.compare("transfers", &transfers, &transferred);
-    let wrong = wrong.or_else(|| books.tables.compare("tables", &tables, &made));
-    drop(books);
-    if let Some(wrong) = wrong {
-        ledger.is_wrong(wrong);
+    let made = client.query(made).await?;
+    let state = ledger.0.lock();
+    let violation = state.transfers.compare("transfers", &transfers, &transferred);
+    let violation = violation.or_else(|| state.tables.compare("tables", &tables, &made));
+    drop(state);
+    if let Some(violation) = violation {
+        ledger.record_violation(violation);
     }
     Ok(())
 }
@@ -282,30 +285,30 @@ pub fn number(row: &Row) -> Option<i64> {
 
 /// A client of a node, which reconnects when necessary.
 pub struct Client {
-    place: Place,
+    availability: AvailabilityWatch,
     session: Option<Box<dyn Session>>,
 }
 
 impl Client {
-    pub fn new(place: Place) -> Self {
-        Client { place, session: None }
+    pub fn new(availability: AvailabilityWatch) -> Self {
+        Client { availability, session: None }
     }
 
     pub async fn number(&mut self, sql: &str) -> Result<i64> {
-        let rows = self.ask(sql).await?;
+        let rows = self.query(sql).await?;
         rows.first().and_then(number).ok_or_else(|| Error::internal(format!("expected a number, got {rows:?}")))
     }
 
     /// Waits until every node has a site.
     pub async fn wait_for_sites(&mut self) {
         let sites = format!("SELECT 1 FROM atoll.sites HAVING count(DISTINCT node) = {NODES}");
-        while self.ask(&sites).await.map_or(0, |rows| rows.len()) == 0 {
+        while self.query(&sites).await.map_or(0, |rows| rows.len()) == 0 {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 
     /// Runs statements as one transaction.
-    pub async fn ask(&mut self, sql: &str) -> Result<Vec<Row>> {
+    pub async fn query(&mut self, sql: &str) -> Result<Vec<Row>> {
         let mut session = match self.session.take() {
             Some(session) => session,
             None => self.connect().await?,
@@ -319,9 +322,9 @@ impl Client {
     }
 
     async fn connect(&mut self) -> Result<Box<dyn Session>> {
-        let place = self.place.wait_for(|place| place.is_ok()).await;
+        let availability = self.availability.wait_for(|availability| availability.is_ok()).await;
         let gone = |_| Error::new(ErrorKind::AdminShutdown, "node has stopped");
-        let database = place.map_err(gone)?.clone()?;
+        let database = availability.map_err(gone)?.clone()?;
         database.connect(Startup { user: "atoll".into(), ..Startup::default() }).await
     }
 }

@@ -16,8 +16,8 @@ use turmoil::Sim;
 
 use super::client::{Client, number};
 use super::node::{self, NODES, name};
-use super::{Fault, PATIENCE, logged, network};
-use crate::cluster::Place;
+use super::{Fault, RECOVERY_TIMEOUT, network, run_with_logs};
+use crate::cluster::AvailabilityWatch;
 
 const TABLES: [(&str, &str); 4] = [
     ("catching_up", "replicas = 2, replication = 'all', on_replica_down = 'catch_up'"),
@@ -38,20 +38,20 @@ struct Observations {
     /// A stack of statements for node 1 to run.
     pending: Vec<String>,
     /// The nodes that have read every table and seen all replicas serving since they last started.
-    whole: BTreeSet<u16>,
+    healthy_nodes: BTreeSet<u16>,
     last_error: String,
-    wrong: Option<String>,
+    violation: Option<String>,
 }
 
 type Shared = Arc<Mutex<Observations>>;
 
-async fn work(node: u16, place: Place, seen: Shared) {
-    let mut client = Client::new(place);
+async fn work(node: u16, availability: AvailabilityWatch, seen: Shared) {
+    let mut client = Client::new(availability);
     client.wait_for_sites().await;
     loop {
         sleep(Duration::from_millis(300)).await;
         match step(node, &mut client, &seen).await {
-            Ok(0) => drop(seen.lock().whole.insert(node)),
+            Ok(0) => drop(seen.lock().healthy_nodes.insert(node)),
             Ok(waiting) => seen.lock().last_error = format!("{waiting} replicas are not serving"),
             Err(error) => seen.lock().last_error = format!("node {node}: {error}"),
         }
@@ -62,7 +62,7 @@ async fn work(node: u16, place: Place, seen: Shared) {
 async fn step(node: u16, client: &mut Client, seen: &Shared) -> atoll_model::Result<i64> {
     let next = || seen.lock().pending.last().cloned().filter(|_| node == 1);
     while let Some(sql) = next() {
-        client.ask(&sql).await?;
+        client.query(&sql).await?;
         seen.lock().pending.pop();
     }
     let mut outcome = Ok(());
@@ -79,17 +79,17 @@ async fn write(table: &'static str, client: &mut Client, seen: &Shared) -> atoll
         seen.last_id += 1;
         seen.last_id
     };
-    client.ask(&format!("INSERT INTO {table} VALUES ({id})")).await?;
+    client.query(&format!("INSERT INTO {table} VALUES ({id})")).await?;
     seen.lock().acknowledged.entry(table).or_default().insert(id);
     Ok(())
 }
 
 async fn read(node: u16, table: &str, client: &mut Client, seen: &Shared) -> atoll_model::Result<()> {
     let expected = seen.lock().acknowledged.get(table).cloned().unwrap_or_default();
-    let found = client.ask(&format!("SELECT id FROM {table}")).await?.iter().filter_map(number).collect();
+    let found = client.query(&format!("SELECT id FROM {table}")).await?.iter().filter_map(number).collect();
     let missing: Vec<_> = expected.difference(&found).collect();
     if !missing.is_empty() {
-        seen.lock().wrong.get_or_insert(format!("{table} at node {node} lacks the rows {missing:?}"));
+        seen.lock().violation.get_or_insert(format!("{table} at node {node} lacks the rows {missing:?}"));
     }
     Ok(())
 }
@@ -103,18 +103,20 @@ fn until(
 ) -> Result<(), String> {
     let began = sim.elapsed();
     while !is_done(&seen.lock(), sim.elapsed() - began) {
-        if sim.elapsed() - began > PATIENCE {
+        if sim.elapsed() - began > RECOVERY_TIMEOUT {
             return Err(format!("timed out waiting for {what}: {}", seen.lock().last_error));
         }
         sim.step().map_err(|error| format!("a node exited: {error}"))?;
-        seen.lock().wrong.clone().map_or(Ok(()), Err)?;
+        seen.lock().violation.clone().map_or(Ok(()), Err)?;
     }
     Ok(())
 }
 
-fn until_whole(sim: &mut Sim<'_>, seen: &Shared) -> Result<(), String> {
-    seen.lock().whole.clear();
-    until(sim, seen, "all replicas", |seen, _| seen.pending.is_empty() && seen.whole.len() == usize::from(NODES))
+fn until_healthy(sim: &mut Sim<'_>, seen: &Shared) -> Result<(), String> {
+    seen.lock().healthy_nodes.clear();
+    until(sim, seen, "all replicas", |seen, _| {
+        seen.pending.is_empty() && seen.healthy_nodes.len() == usize::from(NODES)
+    })
 }
 
 /// Replaces the directory `to` with a copy of `from`, or with nothing.
@@ -136,14 +138,14 @@ fn simulate(seed: u64) -> Result<usize, String> {
         let (seen, data) = (seen.clone(), data.path().join(name(node)));
         sim.host(name(node), move || {
             let seen = seen.clone();
-            node::run(node, data.clone(), async move |place| work(node, place, seen.clone()).await)
+            node::run(node, data.clone(), async move |availability| work(node, availability, seen.clone()).await)
         });
     }
     let create = |(table, options)| {
         format!("CREATE TABLE {table} (id bigint PRIMARY KEY) PARTITION BY HASH (id) WITH (fragments = 3, {options})")
     };
     seen.lock().pending.extend(TABLES.map(create));
-    until_whole(&mut sim, &seen)?;
+    until_healthy(&mut sim, &seen)?;
 
     for round in 0..2 {
         let victim = rng.between(1, u64::from(NODES)) as u16;
@@ -153,11 +155,11 @@ fn simulate(seed: u64) -> Result<usize, String> {
             sim.crash(name(victim));
             replace(&backup, Some(&disk))?;
             sim.bounce(name(victim));
-            until_whole(&mut sim, &seen)?;
+            until_healthy(&mut sim, &seen)?;
         }
         if round > 0 {
             seen.lock().pending.extend(TABLES.map(|(table, _)| format!("SPLIT FRAGMENT {table}_0")));
-            until_whole(&mut sim, &seen)?;
+            until_healthy(&mut sim, &seen)?;
         }
         tracing::info!(victim, is_restored, "replacing a disk");
         sim.crash(name(victim));
@@ -167,12 +169,12 @@ fn simulate(seed: u64) -> Result<usize, String> {
         sim.bounce(name(victim));
         // A founder with an empty disk must hear from its cluster first, so the fault begins after a moment.
         until(&mut sim, &seen, "the fault", |_, elapsed| elapsed >= Duration::from_secs(1))?;
-        let (fault, lasts) = (Fault::drawn(&mut rng), Duration::from_millis(rng.between(50, 4000)));
+        let (fault, lasts) = (Fault::random(&mut rng), Duration::from_millis(rng.between(50, 4000)));
         tracing::info!("for {lasts:?}, {fault}");
         fault.begin(&mut sim);
         until(&mut sim, &seen, "the end of the fault", |_, elapsed| elapsed >= lasts)?;
         fault.end(&mut sim);
-        until_whole(&mut sim, &seen)?;
+        until_healthy(&mut sim, &seen)?;
     }
     let rows = seen.lock().acknowledged.values().map(BTreeSet::len).sum();
     Ok(rows)
@@ -187,7 +189,7 @@ fn lost_and_restored_disks_lose_no_rows() -> Result<(), String> {
         regressions: include_str!("regressions.txt"),
         seconds: 20,
     };
-    let explored = explore(campaign, |_| true, |run| logged(run, simulate))?;
+    let explored = explore(campaign, |_| true, |run| run_with_logs(run, simulate))?;
     assert!(explored.total > 0);
     Ok(())
 }

@@ -24,31 +24,31 @@ use parking_lot::Mutex;
 use turmoil::{Builder, Sim};
 
 /// Duration of the fault phase in virtual time.
-const TROUBLE: Duration = Duration::from_secs(30);
+const FAULT_PHASE_DURATION: Duration = Duration::from_secs(30);
 
 /// The timeout for the cluster to become healthy, at the start and at the end.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The stack size of the simulation thread. Planning recurses deeply, and all nodes share this thread.
-const STACK: usize = 64 << 20;
+const STACK_BYTES: usize = 64 << 20;
 
 /// A temporary fault.
 enum Fault {
     /// A process is killed.
     Killed(u16),
     /// A network partition between two nodes. It is one-way if the flag is true.
-    Cut(u16, u16, bool),
+    Partitioned(u16, u16, bool),
     /// Messages between two nodes are held back until the fault ends.
     Held(u16, u16),
 }
 
 impl Fault {
-    fn drawn(rng: &mut Rng) -> Fault {
+    fn random(rng: &mut Rng) -> Fault {
         let one = rng.between(1, u64::from(NODES)) as u16;
         let other = (one + rng.below(usize::from(NODES) - 1) as u16) % NODES + 1;
         match rng.below(4) {
             0 | 1 => Fault::Killed(one),
-            2 => Fault::Cut(one, other, rng.chance(300)),
+            2 => Fault::Partitioned(one, other, rng.chance(300)),
             _ => Fault::Held(one, other),
         }
     }
@@ -56,8 +56,8 @@ impl Fault {
     fn begin(&self, sim: &mut Sim<'_>) {
         match *self {
             Fault::Killed(node) => sim.crash(name(node)),
-            Fault::Cut(from, to, false) => sim.partition(name(from), name(to)),
-            Fault::Cut(from, to, true) => sim.partition_oneway(name(from), name(to)),
+            Fault::Partitioned(from, to, false) => sim.partition(name(from), name(to)),
+            Fault::Partitioned(from, to, true) => sim.partition_oneway(name(from), name(to)),
             Fault::Held(one, other) => sim.hold(name(one), name(other)),
         }
     }
@@ -65,7 +65,7 @@ impl Fault {
     fn end(&self, sim: &mut Sim<'_>) {
         match *self {
             Fault::Killed(node) => sim.bounce(name(node)),
-            Fault::Cut(from, to, _) => sim.repair(name(from), name(to)),
+            Fault::Partitioned(from, to, _) => sim.repair(name(from), name(to)),
             Fault::Held(one, other) => sim.release(name(one), name(other)),
         }
     }
@@ -75,25 +75,25 @@ impl std::fmt::Display for Fault {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Fault::Killed(node) => write!(f, "node {node} is killed"),
-            Fault::Cut(from, to, false) => write!(f, "nodes {from} and {to} are partitioned"),
-            Fault::Cut(from, to, true) => write!(f, "messages from node {from} to node {to} are dropped"),
+            Fault::Partitioned(from, to, false) => write!(f, "nodes {from} and {to} are partitioned"),
+            Fault::Partitioned(from, to, true) => write!(f, "messages from node {from} to node {to} are dropped"),
             Fault::Held(one, other) => write!(f, "messages between nodes {one} and {other} are held"),
         }
     }
 }
 
 /// Advances virtual time until a condition holds.
-fn until(
+fn run_until(
     sim: &mut Sim<'_>,
     ledger: &Ledger,
     within: Duration,
     what: &str,
-    is_so: impl Fn(&Ledger) -> bool,
+    condition: impl Fn(&Ledger) -> bool,
 ) -> Result<(), String> {
     let end = sim.elapsed() + within;
-    while !is_so(ledger) {
+    while !condition(ledger) {
         if sim.elapsed() >= end {
-            return Err(format!("timed out after {within:?} waiting for {what}\n{}", ledger.complaints()));
+            return Err(format!("timed out after {within:?} waiting for {what}\n{}", ledger.status_report()));
         }
         sim.step().map_err(|error| format!("a node exited: {error}"))?;
         ledger.check()?;
@@ -119,18 +119,20 @@ fn simulate(seed: u64) -> Result<Counts, String> {
         let (ledger, data) = (ledger.clone(), data.path().join(name(node)));
         sim.host(name(node), move || {
             let ledger = ledger.clone();
-            node::run(node, data.clone(), async move |place| client::work(node, place, ledger.clone()).await)
+            node::run(node, data.clone(), async move |availability| {
+                client::work(node, availability, ledger.clone()).await
+            })
         });
     }
-    until(&mut sim, &ledger, PATIENCE, "the first transfer", |ledger| ledger.transfers() > 0)?;
+    run_until(&mut sim, &ledger, RECOVERY_TIMEOUT, "the first transfer", |ledger| ledger.transfers() > 0)?;
 
     let (began, mut faults) = (sim.elapsed(), Vec::<(Duration, Fault)>::new());
     let mut next = began;
-    while sim.elapsed() < began + TROUBLE {
+    while sim.elapsed() < began + FAULT_PHASE_DURATION {
         let now = sim.elapsed();
         if next <= now {
             next = now + Duration::from_millis(rng.between(500, 6000));
-            let fault = Fault::drawn(&mut rng);
+            let fault = Fault::random(&mut rng);
             // Kill only one process at a time. With two, a fragment could lose both replicas for a while, which this
             // test does not cover.
             let is_dead = faults.iter().any(|(_, other)| matches!(other, Fault::Killed(_)));
@@ -150,20 +152,22 @@ fn simulate(seed: u64) -> Result<Counts, String> {
     }
     tracing::info!("ending all faults");
     faults.iter().for_each(|(_, fault)| fault.end(&mut sim));
-    ledger.enter(Phase::Settling);
-    until(&mut sim, &ledger, PATIENCE, "recovery of all nodes", |ledger| ledger.settled() == usize::from(NODES))?;
+    ledger.enter(Phase::Recovery);
+    run_until(&mut sim, &ledger, RECOVERY_TIMEOUT, "recovery of all nodes", |ledger| {
+        ledger.settled() == usize::from(NODES)
+    })?;
     Ok(ledger.counts())
 }
 
 /// The nodes' log output, buffered because a failure may not be reproducible.
-static TOLD: Mutex<Vec<u8>> = Mutex::new(Vec::new());
+static LOG_BUFFER: Mutex<Vec<u8>> = Mutex::new(Vec::new());
 
 /// A writer that appends to the log buffer.
-struct Telling;
+struct LogBufferWriter;
 
-impl io::Write for Telling {
+impl io::Write for LogBufferWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        TOLD.lock().write(bytes)
+        LOG_BUFFER.lock().write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -171,25 +175,28 @@ impl io::Write for Telling {
     }
 }
 
-fn listen(trace: Trace) {
+fn init_logging(trace: Trace) {
     let filter = std::env::var("ATOLL_LOG_LEVEL").unwrap_or_else(|_| "info,openraft=warn,lsm_tree=warn".into());
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter);
     // This fails after the first run, because a subscriber is already installed.
     let _ = match trace {
         Trace::Printed => subscriber.with_test_writer().try_init(),
-        _ => subscriber.with_ansi(false).with_writer(|| Telling).try_init(),
+        _ => subscriber.with_ansi(false).with_writer(|| LogBufferWriter).try_init(),
     };
-    TOLD.lock().clear();
+    LOG_BUFFER.lock().clear();
 }
 
 /// Runs a simulation, and prints the nodes' logs if it fails.
-fn logged<T: Send + 'static>(Run { seed, trace }: Run, simulate: fn(u64) -> Result<T, String>) -> Result<T, String> {
-    listen(trace);
-    let simulation = std::thread::Builder::new().stack_size(STACK).spawn(move || simulate(seed));
+fn run_with_logs<T: Send + 'static>(
+    Run { seed, trace }: Run,
+    simulate: fn(u64) -> Result<T, String>,
+) -> Result<T, String> {
+    init_logging(trace);
+    let simulation = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || simulate(seed));
     let simulated = simulation.map_err(|error| error.to_string())?.join();
     let outcome = simulated.unwrap_or_else(|_| Err("simulation panicked".into()));
     if outcome.is_err() {
-        println!("{}", String::from_utf8_lossy(&TOLD.lock()));
+        println!("{}", String::from_utf8_lossy(&LOG_BUFFER.lock()));
     }
     outcome
 }
@@ -203,7 +210,7 @@ fn money_is_neither_lost_nor_made() -> Result<(), String> {
         regressions: include_str!("regressions.txt"),
         seconds: 20,
     };
-    let explored = explore(campaign, |_| true, |run| logged(run, simulate))?;
+    let explored = explore(campaign, |_| true, |run| run_with_logs(run, simulate))?;
     assert!(explored.is_replay || explored.total.transfers > 0, "{:?}", explored.total);
     Ok(())
 }

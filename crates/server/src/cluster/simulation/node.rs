@@ -13,7 +13,7 @@ use atoll_storage::{Store, StoreOptions};
 use tempfile::TempDir;
 use turmoil::net::{TcpListener, TcpStream};
 
-use crate::cluster::{self, Member, Place};
+use crate::cluster::{self, AvailabilityWatch, Member};
 use crate::config::{ClusterConfig, ServeConfig};
 use crate::units::Span;
 
@@ -21,7 +21,7 @@ use crate::units::Span;
 pub const NODES: u16 = 3;
 
 /// A node's port is this base plus its number.
-const PORTS: u16 = 7000;
+const BASE_PORT: u16 = 7000;
 
 /// Returns a node's host name.
 pub fn name(node: u16) -> String {
@@ -31,7 +31,7 @@ pub fn name(node: u16) -> String {
 /// Returns a node's address. Nodes without certificates must use the loopback interface, so the port identifies the
 /// node.
 fn address(node: u16) -> SocketAddr {
-    SocketAddr::from((Ipv4Addr::LOCALHOST, PORTS + node))
+    SocketAddr::from((Ipv4Addr::LOCALHOST, BASE_PORT + node))
 }
 
 /// Creates the directory for the nodes' stores, in memory if possible for speed.
@@ -41,25 +41,25 @@ pub fn directory() -> io::Result<TempDir> {
 
 /// The simulated network.
 #[derive(Debug)]
-struct Simulated;
+struct SimulatedSockets;
 
 #[dyn_async]
-impl Sockets for Simulated {
+impl Sockets for SimulatedSockets {
     async fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Connection>> {
-        let connected = TcpStream::connect((name(to.port() - PORTS), to.port())).await;
+        let connected = TcpStream::connect((name(to.port() - BASE_PORT), to.port())).await;
         // turmoil also reports a partition as a refused connection, which would imply that the process is down.
         Ok(Box::new(connected.map_err(|error| io::Error::new(io::ErrorKind::TimedOut, error))?))
     }
 
     async fn listen(&self, at: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        Ok(Box::new(Listening(TcpListener::bind((Ipv4Addr::UNSPECIFIED, at.port())).await?, at)))
+        Ok(Box::new(SimulatedListener(TcpListener::bind((Ipv4Addr::UNSPECIFIED, at.port())).await?, at)))
     }
 }
 
-struct Listening(TcpListener, SocketAddr);
+struct SimulatedListener(TcpListener, SocketAddr);
 
 #[dyn_async]
-impl Listener for Listening {
+impl Listener for SimulatedListener {
     fn address(&self) -> io::Result<SocketAddr> {
         Ok(self.1)
     }
@@ -86,12 +86,12 @@ impl Drop for Process {
 }
 
 /// Runs a node and its clients until it is killed. Like a supervisor, restarts the node if it exits by itself.
-pub async fn run(node: u16, data: PathBuf, clients: impl AsyncFn(Place)) -> turmoil::Result {
+pub async fn run(node: u16, data: PathBuf, clients: impl AsyncFn(AvailabilityWatch)) -> turmoil::Result {
     loop {
         match start(node, data.clone()).await {
-            Ok((member, place)) => {
+            Ok((member, availability)) => {
                 let _process = Process(member);
-                clients(place).await;
+                clients(availability).await;
             }
             Err(error) => tracing::info!(node, "could not start node: {error}"),
         }
@@ -99,7 +99,7 @@ pub async fn run(node: u16, data: PathBuf, clients: impl AsyncFn(Place)) -> turm
     }
 }
 
-async fn start(node: u16, data: PathBuf) -> Result<(Member, Place), Box<dyn std::error::Error>> {
+async fn start(node: u16, data: PathBuf) -> Result<(Member, AvailabilityWatch), Box<dyn std::error::Error>> {
     let options = StoreOptions { virtual_time: true, workers: 1, disk_reserve: 0, ..StoreOptions::default() };
     let store = Arc::new(Store::open(&data, options)?);
     let config = ServeConfig {
@@ -110,7 +110,8 @@ async fn start(node: u16, data: PathBuf) -> Result<(Member, Place), Box<dyn std:
         lock_timeout: Span::seconds(5),
         ..ServeConfig::default()
     };
-    let (mut member, place) = cluster::begin(&config, NodeId(node), store, Arc::new(Simulated), None).await?;
+    let (mut member, availability) =
+        cluster::begin(&config, NodeId(node), store, Arc::new(SimulatedSockets), None).await?;
     member.until_started().await?;
-    Ok((member, place))
+    Ok((member, availability))
 }

@@ -33,9 +33,9 @@ impl Queue {
     }
 
     /// Removes the holders that match the predicate.
-    pub(super) fn release(&mut self, whose: impl Fn(Holder) -> bool) {
-        self.others.retain(|(owner, _)| !whose(*owner));
-        if self.first.is_some_and(|(owner, _)| whose(owner)) {
+    pub(super) fn release(&mut self, matches_owner: impl Fn(Holder) -> bool) {
+        self.others.retain(|(owner, _)| !matches_owner(*owner));
+        if self.first.is_some_and(|(owner, _)| matches_owner(owner)) {
             self.first = self.others.pop();
         }
     }

@@ -3,14 +3,14 @@
 //!
 //! Invariant: a range grants its owner nothing, because it may cover keys that others hold. The owner still requests
 //! each key, and the range grows with each grant. The range prevents other transactions from acquiring a conflicting
-//! lock on any key within it. They wait on a lock that represents the owner's transaction ([`ENDS`]), so timeouts and
+//! lock on any key within it. They wait on a lock that represents the owner's transaction ([`OWNER_SPACE`]), so timeouts and
 //! deadlock detection work as for any other wait.
 
 use super::{Holder, LockMode};
 use fjall::Slice;
 
 /// The lock space in which each range owner holds a lock on its own ID until it ends.
-pub(super) const ENDS: u64 = u64::MAX;
+pub(super) const OWNER_SPACE: u64 = u64::MAX;
 
 /// A range of keys, any of which its owner may have locked.
 #[derive(Clone)]
@@ -27,11 +27,17 @@ pub(super) struct Ranges(Vec<(Holder, LockedRange)>);
 
 impl Ranges {
     /// Returns another owner whose range conflicts with the requested lock, if any.
-    pub(super) fn obstacle(&self, asker: Holder, space: u64, key: &[u8], mode: LockMode) -> Option<Holder> {
+    pub(super) fn conflicting_owner(
+        &self,
+        requester: Holder,
+        space: u64,
+        key: &[u8],
+        mode: LockMode,
+    ) -> Option<Holder> {
         let conflicts = |range: &LockedRange| {
             range.space == space && range.mode.conflicts(mode) && *range.first <= *key && *key <= *range.last
         };
-        self.0.iter().find(|(owner, range)| *owner != asker && conflicts(range)).map(|(owner, _)| *owner)
+        self.0.iter().find(|(owner, range)| *owner != requester && conflicts(range)).map(|(owner, _)| *owner)
     }
 
     /// Extends an owner's range to cover `key`.
@@ -48,7 +54,7 @@ impl Ranges {
         self.0.iter().filter(|(o, _)| *o == owner).map(|(_, range)| range.clone()).collect()
     }
 
-    pub(super) fn release(&mut self, whose: impl Fn(Holder) -> bool) {
-        self.0.retain(|(owner, _)| !whose(*owner));
+    pub(super) fn release(&mut self, matches_owner: impl Fn(Holder) -> bool) {
+        self.0.retain(|(owner, _)| !matches_owner(*owner));
     }
 }

@@ -39,8 +39,8 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// Returns a payload that differs from that of the previous step.
-fn payload(turn: usize, length: usize) -> Vec<u8> {
-    (0..length).map(|i| (turn.wrapping_mul(31) + i) as u8).collect()
+fn payload(step_index: usize, length: usize) -> Vec<u8> {
+    (0..length).map(|i| (step_index.wrapping_mul(31) + i) as u8).collect()
 }
 
 fn pairs<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Pairs {
@@ -75,11 +75,11 @@ fn set(map: &mut SortedMap, model: &mut Model, key: Vec<u8>, payload: Option<Vec
 /// Asserts the map's internal invariants.
 fn check(map: &SortedMap) {
     let mut bytes = 0;
-    for (at, Listed { from, page }) in map.pages.iter().enumerate() {
+    for (at, DirectoryEntry { from, page }) in map.pages.iter().enumerate() {
         assert!(!page.slots.is_empty(), "page {at} is empty");
         assert!(at == 0 || from.as_ref() <= page.first_key(), "page {at} begins before its fence");
         assert!(at == 0 || map.pages[at - 1].page.last_key() < from.as_ref(), "page {at} has its fence too low");
-        assert!(page.records.len() <= PAGE || page.slots.len() == 1, "page {at} is too large");
+        assert!(page.records.len() <= PAGE_BYTES || page.slots.len() == 1, "page {at} is too large");
         let live: usize = page.entries().map(|(key, payload)| key.len() + payload.map_or(0, <[u8]>::len)).sum();
         assert_eq!(live + page.garbage, page.records.len(), "garbage of page {at}");
         bytes += page.bytes();
@@ -101,18 +101,18 @@ proptest! {
     ) {
         let (mut map, mut model) = (SortedMap::default(), Model::new());
         let mut copy = None;
-        for (turn, step) in steps.into_iter().enumerate() {
-            if turn == frozen {
+        for (step_index, step) in steps.into_iter().enumerate() {
+            if step_index == frozen {
                 copy = Some((map.clone(), model.clone()));
             }
             match step {
                 Step::Run(from, count, length) => {
                     for n in from..from.saturating_add(count.into()) {
-                        set(&mut map, &mut model, numbered(n), Some(payload(turn, length)));
+                        set(&mut map, &mut model, numbered(n), Some(payload(step_index, length)));
                     }
                 }
                 Step::Set(key, length) => {
-                    set(&mut map, &mut model, key, length.map(|length| payload(turn, length)));
+                    set(&mut map, &mut model, key, length.map(|length| payload(step_index, length)));
                 }
                 Step::Remove(key) => {
                     map.remove(&key);

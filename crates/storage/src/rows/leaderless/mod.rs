@@ -5,11 +5,11 @@
 //! |---|---|---|
 //! | `FFF9` | | empty; present once the replica has been checked for [base rows](base) |
 //! | `FFFA` | | the store's stale mark at the time when the replica became [trusted](trust) |
-//! | `FFFB` | | the table's [`Shape`]; present once the definition has changed |
+//! | `FFFB` | | the table's [`SchemaFingerprint`]; present once the definition has changed |
 //! | `FFFC` | row key | the row's [`Version`], without the row data if there is no conflict; if absent, [`Version::initial`] |
 //! | `FFFD` | row key | a tombstone, which is the version of a deleted row; not visible to row scans |
 //! | `FFFE` | `[origin][position][kind][key]` | a log entry: site `origin` changed `key` at or before `position` |
-//! | `FFFF` | | the replica's [`Standing`]; the last local log entry overrides its own position, if later |
+//! | `FFFF` | | the replica's [`ReplicaProgress`]; the last local log entry overrides its own position, if later |
 //!
 //! Records of requests and lost updates must survive a fragment split, so they are stored under
 //! `[0: u32][kind: u16][table]`. Integers in keys are big-endian. Values are encoded with `postcard`.
@@ -21,7 +21,7 @@
 //!   state record.
 
 mod base;
-mod forget;
+mod gc;
 mod merge;
 mod requests;
 mod send;
@@ -32,9 +32,11 @@ pub use send::Transfer;
 
 use super::key::{after_prefix, key_prefix};
 use super::row::{corrupt, encode_row};
-use super::{At, TableCodec};
-use crate::kv::{LockWait, Scan, Space, Store, Stored, Txn, TxnOptions, View, stamped_key};
-use atoll_model::leaderless::{Kind, Role, Rules, Shape, Standing, Version, Writer};
+use super::{TableCodec, WriteContext};
+use crate::kv::{LockWait, Scan, Space, Store, StoredValue, Txn, TxnOptions, View, stamped_key};
+use atoll_model::leaderless::{
+    ReplicaProgress, ReplicaRole, Rules, SchemaFingerprint, TransferItemKind, Version, Writer,
+};
 use atoll_model::{Conflict, Error, ErrorKind, Result, Row, SiteId, Table};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -50,18 +52,18 @@ const VERSIONS: u16 = 0xFFFC;
 const TOMBSTONES: u16 = 0xFFFD;
 const LOG: u16 = 0xFFFE;
 /// Sorts last, so that an interrupted purge leaves the replica state in place.
-const STANDING: u16 = 0xFFFF;
+const REPLICA_STATE: u16 = 0xFFFF;
 
 /// Offsets of the position (`LOG_POSITION_OFFSET`) and the kind (`LOG_KIND_OFFSET`) in a log key.
-const LOG_ORIGIN: usize = 10;
-const LOG_POSITION: usize = LOG_ORIGIN + 8;
+const LOG_POSITION_OFFSET: usize = 10;
+const LOG_KIND_OFFSET: usize = LOG_POSITION_OFFSET + 8;
 
 /// A version whose rows are in the storage encoding.
-type Encoded = Version<Vec<u8>>;
+type EncodedVersion = Version<Vec<u8>>;
 
 /// One replica of a fragment of a leaderless table.
 #[derive(Clone)]
-pub struct LeaderlessCopy {
+pub struct LeaderlessReplica {
     /// The store that holds the replica.
     pub store: Arc<Store>,
     /// The key space of the replica's site.
@@ -76,14 +78,14 @@ pub struct LeaderlessCopy {
     pub stale_mark: u64,
 }
 
-impl LeaderlessCopy {
+impl LeaderlessReplica {
     /// Returns the replica state and the timestamp of the snapshot that it was read from.
     ///
     /// # Errors
     /// Returns `DataCorrupted` or `Io` if the read fails, as do all methods of this type.
-    pub fn standing(&self) -> Result<(Standing, u64)> {
+    pub fn replica_state(&self) -> Result<(ReplicaProgress, u64)> {
         let view = self.view();
-        Ok((self.standing_in(&view)?, view.timestamp()))
+        Ok((self.replica_state_in(&view)?, view.timestamp()))
     }
 
     /// Records a new table definition in the transaction that changes it. Afterwards, transfers that use the old
@@ -96,18 +98,21 @@ impl LeaderlessCopy {
         let has_siblings = table.leaderless().is_some_and(|options| options.conflict == Conflict::Vector);
         let names = |table: &Table| table.columns.iter().map(|c| (c.id, c.name.clone())).collect::<Vec<_>>();
         if has_siblings && names(table) != names(before) {
-            self.renew_siblings(txn, wait).await?;
+            self.rewrite_sibling_rows(txn, wait).await?;
         }
-        txn.put(&self.space, &self.key(SHAPE, &[]), &encode(&Shape::of(table))?)
+        txn.put(&self.space, &self.key(SHAPE, &[]), &encode(&SchemaFingerprint::of(table))?)
     }
 
-    fn check_shape(&self, view: &View, other: Shape) -> Result<()> {
-        let own = Shape::of(self.codec.table());
-        let stored = view.get(&self.key(SHAPE, &[]))?.map(|stored| decode::<Shape>(stored.payload())).transpose()?;
+    fn check_shape(&self, view: &View, other: SchemaFingerprint) -> Result<()> {
+        let own = SchemaFingerprint::of(self.codec.table());
+        let stored =
+            view.get(&self.key(SHAPE, &[]))?.map(|stored| decode::<SchemaFingerprint>(stored.payload())).transpose()?;
         let fits = match stored {
             // A replica restored from a backup has missed later schema changes. Recovering the replica deletes the
             // outdated record.
-            Some(stored) if stored != own => stored.precedes(own) && self.standing_in(view)?.role == Role::Void,
+            Some(stored) if stored != own => {
+                stored.precedes(own) && self.replica_state_in(view)?.role == ReplicaRole::Void
+            }
             _ => true,
         };
         if other == own && fits {
@@ -118,48 +123,49 @@ impl LeaderlessCopy {
     }
 
     /// Deletes the shape record if the table definition changed after the store's backup was taken.
-    fn forget_old_shape(&self, txn: &Txn) -> Result<()> {
+    fn delete_outdated_shape(&self, txn: &Txn) -> Result<()> {
         let key = self.key(SHAPE, &[]);
-        let stored = txn.latest(&self.space, &key)?.map(|stored| decode::<Shape>(stored.payload())).transpose()?;
-        if stored.is_some_and(|stored| stored.precedes(Shape::of(self.codec.table()))) {
+        let stored =
+            txn.latest(&self.space, &key)?.map(|stored| decode::<SchemaFingerprint>(stored.payload())).transpose()?;
+        if stored.is_some_and(|stored| stored.precedes(SchemaFingerprint::of(self.codec.table()))) {
             txn.delete(&self.space, &key)?;
         }
         Ok(())
     }
 
-    fn standing_in(&self, view: &View) -> Result<Standing> {
-        let mut standing = self.recorded_standing(view)?;
-        if !self.is_trusted(|key| view.get(key))? && !self.is_outside() {
-            standing.role = Role::Void;
+    fn replica_state_in(&self, view: &View) -> Result<ReplicaProgress> {
+        let mut state = self.recorded_state(view)?;
+        if !self.is_trusted(|key| view.get(key))? && !self.is_unallocated() {
+            state.role = ReplicaRole::Void;
         }
-        Ok(standing)
+        Ok(state)
     }
 
     /// Reads the stored replica state, ignoring the store's stale mark.
-    fn recorded_standing(&self, view: &View) -> Result<Standing> {
-        let mut standing = stored_standing(view.get(&self.key(STANDING, &[]))?)?;
-        let mut later = self.log(view, self.site, standing.clock.get(self.site) + 1, u64::MAX, true);
+    fn recorded_state(&self, view: &View) -> Result<ReplicaProgress> {
+        let mut state = decode_replica_state(view.get(&self.key(REPLICA_STATE, &[]))?)?;
+        let mut later = self.scan_log(view, self.site, state.clock.get(self.site) + 1, u64::MAX, true);
         if let Some((key, _)) = later.next().transpose()? {
-            standing.clock.raise(self.site, log_entry(&key)?.0);
+            state.clock.raise(self.site, parse_log_key(&key)?.0);
         }
-        standing.horizon.join(&standing.clock);
-        Ok(standing)
+        state.horizon.join(&state.clock);
+        Ok(state)
     }
 
-    fn put_standing(&self, txn: &Txn, standing: &Standing) -> Result<()> {
+    fn put_replica_state(&self, txn: &Txn, state: &ReplicaProgress) -> Result<()> {
         // Advance the fragment version, which invalidates cached copies of the replica state.
         txn.count(&self.space, self.fragment, 0, 0);
-        txn.put(&self.space, &self.key(STANDING, &[]), &encode(standing)?)
+        txn.put(&self.space, &self.key(REPLICA_STATE, &[]), &encode(state)?)
     }
 
     /// Returns the context for a local write at the current time. The caller must hold the row locks, because a
     /// tombstone is purged under its row's lock.
     fn writer(&self, txn: &Txn) -> Result<Writer> {
-        let standing = stored_standing(txn.latest(&self.space, &self.key(STANDING, &[]))?)?;
-        if standing.role == Role::Void {
+        let state = decode_replica_state(txn.latest(&self.space, &self.key(REPLICA_STATE, &[]))?)?;
+        if state.role == ReplicaRole::Void {
             return Err(self.stale_error());
         }
-        Ok(Writer { site: self.site, now: wall_clock(), forgotten: standing.forgotten })
+        Ok(Writer { site: self.site, now: wall_clock(), purged_stamp: state.forgotten })
     }
 
     fn rules(&self) -> Result<Rules<'_>> {
@@ -171,75 +177,82 @@ impl LeaderlessCopy {
         self.store.begin(TxnOptions { read_only: true, ..TxnOptions::default() }).view(&self.space)
     }
 
-    fn at<'a>(&'a self, txn: &'a Txn, wait: LockWait) -> At<'a> {
-        At { txn, space: &self.space, fragment: self.fragment, wait }
+    fn write_context<'a>(&'a self, txn: &'a Txn, wait: LockWait) -> WriteContext<'a> {
+        WriteContext { txn, space: &self.space, fragment: self.fragment, wait }
     }
 
-    fn key(&self, order: u16, tail: &[u8]) -> Vec<u8> {
-        let mut key = key_prefix(self.fragment, order);
+    fn key(&self, index: u16, tail: &[u8]) -> Vec<u8> {
+        let mut key = key_prefix(self.fragment, index);
         key.extend_from_slice(tail);
         key
     }
 
     /// Returns the storage key of a request record or a lost-update record.
-    fn record_key(&self, kind: Kind, tail: &[u8]) -> Vec<u8> {
+    fn record_key(&self, kind: TransferItemKind, tail: &[u8]) -> Vec<u8> {
         [&key_prefix(0, kind as u16), &self.codec.table().id.0.to_be_bytes()[..], tail].concat()
     }
 
-    fn log_head(&self, origin: SiteId) -> [u8; LOG_ORIGIN] {
-        let mut head = [0; LOG_ORIGIN];
+    fn log_prefix(&self, origin: SiteId) -> [u8; LOG_POSITION_OFFSET] {
+        let mut head = [0; LOG_POSITION_OFFSET];
         head.copy_from_slice(&self.key(LOG, &origin.0.to_be_bytes()));
         head
     }
 
     /// Scans the log entries of `origin` with positions in `from..=to`.
-    fn log(&self, view: &View, origin: SiteId, from: u64, to: u64, reverse: bool) -> Scan {
-        let at = |position: u64| [&self.log_head(origin)[..], &position.to_be_bytes()].concat();
+    fn scan_log(&self, view: &View, origin: SiteId, from: u64, to: u64, reverse: bool) -> Scan {
+        let at = |position: u64| [&self.log_prefix(origin)[..], &position.to_be_bytes()].concat();
         let end = if from <= to { to.saturating_add(1) } else { from };
         view.scan(Bound::Included(&at(from)), Bound::Excluded(&at(end)), reverse)
     }
 
     /// Appends a local change to the log. The position is assigned at commit.
-    fn log_own(&self, txn: &Txn, kind: Kind, key: &[u8]) -> Result<()> {
+    fn log_local_change(&self, txn: &Txn, kind: TransferItemKind, key: &[u8]) -> Result<()> {
         // Other replicas rely on a position once they have received it, so it must survive a crash.
         txn.require_durable();
         txn.count(&self.space, self.fragment, 0, 0);
-        txn.put(&self.space, &stamped_key(self.log_head(self.site), &[&[kind as u8], key].concat()), &[])
+        txn.put(&self.space, &stamped_key(self.log_prefix(self.site), &[&[kind as u8], key].concat()), &[])
     }
 
     /// Reads a row's version, including the data of all siblings, and the visible row. Returns `None` if there is
     /// neither a row nor a tombstone.
-    fn encoded(
+    fn read_encoded_version(
         &self,
-        get: impl Fn(&[u8]) -> Result<Option<Stored>>,
+        get: impl Fn(&[u8]) -> Result<Option<StoredValue>>,
         key: &[u8],
-    ) -> Result<Option<(Encoded, Option<Stored>)>> {
+    ) -> Result<Option<(EncodedVersion, Option<StoredValue>)>> {
         let Some(row) = get(&self.key(ROWS, key))? else {
             return get(&self.key(TOMBSTONES, key))?.map(|stored| Ok((decode(stored.payload())?, None))).transpose();
         };
         let version = match get(&self.key(VERSIONS, key))? {
-            Some(stored) => decode::<Encoded>(stored.payload())?,
+            Some(stored) => decode::<EncodedVersion>(stored.payload())?,
             None => Version::initial(vec![]),
         };
         let version = version.map(|own| Ok(if own.is_empty() { row.payload().to_vec() } else { own.clone() }))?;
         Ok(Some((version, Some(row))))
     }
 
-    fn decoded(&self, version: &Encoded) -> Result<Version> {
-        Ok(version.map(|row| self.codec.decode(row))?.completed(self.rules()?))
+    fn decode_version(&self, version: &EncodedVersion) -> Result<Version> {
+        Ok(version.map(|row| self.codec.decode(row))?.with_initial_crdt_state(self.rules()?))
     }
 
     /// Reads the latest version of a row and the visible row. The caller must hold the row lock.
-    fn version(&self, txn: &Txn, key: &[u8]) -> Result<(Version, Option<Row>)> {
-        let Some((version, row)) = self.encoded(|key| txn.latest(&self.space, key), key)? else {
+    fn latest_version(&self, txn: &Txn, key: &[u8]) -> Result<(Version, Option<Row>)> {
+        let Some((version, row)) = self.read_encoded_version(|key| txn.latest(&self.space, key), key)? else {
             return Ok((Version::default(), None));
         };
-        Ok((self.decoded(&version)?, row.map(|row| self.codec.decode(row.payload())).transpose()?))
+        Ok((self.decode_version(&version)?, row.map(|row| self.codec.decode(row.payload())).transpose()?))
     }
 
     /// Replaces the stored version of a row. `is_live` is true if the version has a visible row, and false for a
     /// tombstone.
-    fn put_version(&self, txn: &Txn, key: &[u8], before: Before, version: &Version, lives: bool) -> Result<()> {
+    fn put_version(
+        &self,
+        txn: &Txn,
+        key: &[u8],
+        before: PriorRowState,
+        version: &Version,
+        is_live: bool,
+    ) -> Result<()> {
         let encoded = version.map(|row| {
             let mut encoded = vec![];
             if version.has_conflict() {
@@ -248,48 +261,53 @@ impl LeaderlessCopy {
             Ok(encoded)
         });
         let encoded = encode(&encoded?)?;
-        match (before, lives) {
-            (Before::Row, false) => txn.delete(&self.space, &self.key(VERSIONS, key))?,
-            (Before::Tombstone, true) => txn.delete(&self.space, &self.key(TOMBSTONES, key))?,
-            (Before::Nothing, true) => return txn.put_new(&self.space, &self.key(VERSIONS, key), &encoded),
+        match (before, is_live) {
+            (PriorRowState::Row, false) => txn.delete(&self.space, &self.key(VERSIONS, key))?,
+            (PriorRowState::Tombstone, true) => txn.delete(&self.space, &self.key(TOMBSTONES, key))?,
+            (PriorRowState::Absent, true) => return txn.put_new(&self.space, &self.key(VERSIONS, key), &encoded),
             _ => {}
         }
-        txn.put(&self.space, &self.key(if lives { VERSIONS } else { TOMBSTONES }, key), &encoded)
+        txn.put(&self.space, &self.key(if is_live { VERSIONS } else { TOMBSTONES }, key), &encoded)
     }
 }
 
 /// The stored state of a row before a write.
 #[derive(Clone, Copy)]
-enum Before {
-    Nothing,
+enum PriorRowState {
+    Absent,
     Row,
     Tombstone,
 }
 
-impl Before {
-    fn of(version: &Version, row: Option<&Row>) -> Before {
+impl PriorRowState {
+    fn of(version: &Version, row: Option<&Row>) -> PriorRowState {
         match row {
-            Some(_) => Before::Row,
-            None if *version == Version::default() => Before::Nothing,
-            None => Before::Tombstone,
+            Some(_) => PriorRowState::Row,
+            None if *version == Version::default() => PriorRowState::Absent,
+            None => PriorRowState::Tombstone,
         }
     }
 }
 
-fn stored_standing(stored: Option<Stored>) -> Result<Standing> {
-    stored.map_or_else(|| Ok(Standing::default()), |stored| decode(stored.payload()))
+fn decode_replica_state(stored: Option<StoredValue>) -> Result<ReplicaProgress> {
+    stored.map_or_else(|| Ok(ReplicaProgress::default()), |stored| decode(stored.payload()))
 }
 
 /// Parses a log key into its position, kind and item key.
-fn log_entry(key: &[u8]) -> Result<(u64, Kind, &[u8])> {
-    let damaged = || corrupt("log entry");
-    let position = key.get(LOG_ORIGIN..LOG_POSITION).and_then(|bytes| bytes.try_into().ok()).ok_or_else(damaged)?;
-    let (kind, key) = key[LOG_POSITION..].split_first().ok_or_else(damaged)?;
-    let kind = [Kind::Row, Kind::Request, Kind::Loss].into_iter().find(|known| *known as u8 == *kind);
-    Ok((u64::from_be_bytes(position), kind.ok_or_else(damaged)?, key))
+fn parse_log_key(key: &[u8]) -> Result<(u64, TransferItemKind, &[u8])> {
+    let corrupt_entry = || corrupt("log entry");
+    let position = key
+        .get(LOG_POSITION_OFFSET..LOG_KIND_OFFSET)
+        .and_then(|bytes| bytes.try_into().ok())
+        .ok_or_else(corrupt_entry)?;
+    let (kind, key) = key[LOG_KIND_OFFSET..].split_first().ok_or_else(corrupt_entry)?;
+    let kind = [TransferItemKind::Row, TransferItemKind::Request, TransferItemKind::Loss]
+        .into_iter()
+        .find(|known| *known as u8 == *kind);
+    Ok((u64::from_be_bytes(position), kind.ok_or_else(corrupt_entry)?, key))
 }
 
-fn prefixed(view: &View, prefix: &[u8]) -> Scan {
+fn scan_prefix(view: &View, prefix: &[u8]) -> Scan {
     let end = after_prefix(prefix.to_vec());
     view.scan(Bound::Included(prefix), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded), false)
 }

@@ -8,12 +8,12 @@
 //! Invariant: a record is written, and its increments are undone, under the lock on its request ID. The increments are
 //! undone in the same commit that removes them from the record.
 
-use super::forget::REQUESTS_KEPT;
-use super::{Before, LeaderlessCopy, decode, encode, prefixed, wall_clock};
+use super::gc::REQUEST_RETENTION_MICROS;
+use super::{LeaderlessReplica, PriorRowState, decode, encode, scan_prefix, wall_clock};
 use crate::kv::{LockMode, LockWait, Txn, TxnOptions};
 use crate::rows::key::after_prefix;
 use crate::rows::row::corrupt;
-use atoll_model::leaderless::{Dot, Increment, Kind, REQUEST_CONSTRAINT, RequestRecord, Role};
+use atoll_model::leaderless::{Dot, Increment, REQUEST_CONSTRAINT, ReplicaRole, RequestRecord, TransferItemKind};
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
@@ -22,26 +22,26 @@ use std::ops::Bound;
 const INHERITED: SiteId = SiteId(0);
 
 /// Maximum number of records per page.
-const PAGE: usize = 8192;
+const PAGE_SIZE: usize = 8192;
 
 /// Pseudo index ID for the locks on request IDs.
-const LOCKS: u16 = 0xFFFF;
+const REQUEST_LOCK_INDEX: u16 = 0xFFFF;
 
 /// Length of the part of a record key that follows the request ID.
-const BEHIND_ID: usize = 8;
+const KEY_SUFFIX_LEN: usize = 8;
 
 /// Increments, each with the key of its row.
 pub(super) type Increments = Vec<(Vec<u8>, Increment)>;
 
 #[derive(Serialize, Deserialize)]
-struct Record {
+struct StoredRequest {
     dot: Dot,
     increments: Increments,
 }
 
 /// Extracts from a record key the fragment on which the request was executed.
 pub(super) fn fragment_of(key: &[u8]) -> Option<u32> {
-    key.last_chunk::<BEHIND_ID>()?.first_chunk().copied().map(u32::from_be_bytes)
+    key.last_chunk::<KEY_SUFFIX_LEN>()?.first_chunk().copied().map(u32::from_be_bytes)
 }
 
 fn id_key(id: &str) -> Result<Vec<u8>> {
@@ -49,28 +49,28 @@ fn id_key(id: &str) -> Result<Vec<u8>> {
     Ok([&[u8::try_from(id.len()).map_err(|_| too_long())?], id.as_bytes()].concat())
 }
 
-impl LeaderlessCopy {
+impl LeaderlessReplica {
     /// Returns the next page of this fragment's request records after the key `after`. The page is empty at the end.
     /// Expired records are skipped, so that repeated splits do not retain them forever.
     ///
     /// # Errors
     /// Fails if the read fails.
     pub fn requests(&self, after: &[u8]) -> Result<Vec<RequestRecord>> {
-        let prefix = self.record_key(Kind::Request, &[]);
-        let (start, end) = (self.record_key(Kind::Request, after), after_prefix(prefix.clone()));
+        let prefix = self.record_key(TransferItemKind::Request, &[]);
+        let (start, end) = (self.record_key(TransferItemKind::Request, after), after_prefix(prefix.clone()));
         let (view, now) = (self.view(), wall_clock());
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut entries = view.scan(Bound::Excluded(start.as_slice()), end, false);
         let mut page = vec![];
-        while page.len() < PAGE
+        while page.len() < PAGE_SIZE
             && let Some((key, stored)) = entries.next().transpose()?
         {
             if fragment_of(&key) != Some(self.fragment) {
                 continue;
             }
-            let dot = decode::<Record>(stored.payload())?.dot;
+            let dot = decode::<StoredRequest>(stored.payload())?.dot;
             let recorded_at = stored.timestamp().filter(|_| dot.site != INHERITED).unwrap_or(dot.stamp);
-            if recorded_at + REQUESTS_KEPT >= now {
+            if recorded_at + REQUEST_RETENTION_MICROS >= now {
                 page.push(RequestRecord { key: key[prefix.len()..].to_vec(), recorded_at });
             }
         }
@@ -84,10 +84,10 @@ impl LeaderlessCopy {
     pub async fn inherit_requests(&self, records: &[RequestRecord]) -> Result<()> {
         let txn = self.store.begin(TxnOptions::default());
         for RequestRecord { key, recorded_at } in records {
-            let id = key.split_last_chunk::<BEHIND_ID>().ok_or_else(|| corrupt("request key"))?.0;
+            let id = key.split_last_chunk::<KEY_SUFFIX_LEN>().ok_or_else(|| corrupt("request key"))?.0;
             let key = [id, &self.fragment.to_be_bytes(), &INHERITED.0.to_be_bytes()].concat();
-            let record = Record { dot: Dot { stamp: *recorded_at, site: INHERITED }, increments: vec![] };
-            txn.put(&self.space, &self.record_key(Kind::Request, &key), &encode(&record)?)?;
+            let record = StoredRequest { dot: Dot { stamp: *recorded_at, site: INHERITED }, increments: vec![] };
+            txn.put(&self.space, &self.record_key(TransferItemKind::Request, &key), &encode(&record)?)?;
         }
         txn.commit().await.map(drop)
     }
@@ -96,11 +96,11 @@ impl LeaderlessCopy {
     /// transaction that is still executing it.
     pub(super) async fn claim_request(&self, txn: &Txn, wait: LockWait, id: &str) -> Result<()> {
         let key = id_key(id)?;
-        if !txn.lock(self.codec.locks(LOCKS), &key, LockMode::Exclusive, wait).await? {
-            return Err(self.codec.not_available());
+        if !txn.lock(self.codec.lock_namespace(REQUEST_LOCK_INDEX), &key, LockMode::Exclusive, wait).await? {
+            return Err(self.codec.lock_not_available());
         }
         // Check committed records only, because this transaction may already have written under the same ID.
-        if prefixed(&self.view(), &self.record_key(Kind::Request, &key)).next().transpose()?.is_none() {
+        if scan_prefix(&self.view(), &self.record_key(TransferItemKind::Request, &key)).next().transpose()?.is_none() {
             return Ok(());
         }
         Err(Error::new(ErrorKind::UniqueViolation, format!("request \"{id}\" has already been executed"))
@@ -110,12 +110,12 @@ impl LeaderlessCopy {
     }
 
     /// Adds a transaction's increments to the record of its request.
-    pub(super) fn note_request(&self, txn: &Txn, id: &str, dot: Dot, increments: Increments) -> Result<()> {
-        let key = self.own_record(&id_key(id)?);
-        let mut record = self.record(txn, &key)?.unwrap_or(Record { dot, increments: vec![] });
+    pub(super) fn record_request(&self, txn: &Txn, id: &str, dot: Dot, increments: Increments) -> Result<()> {
+        let key = self.local_request_key(&id_key(id)?);
+        let mut record = self.read_request(txn, &key)?.unwrap_or(StoredRequest { dot, increments: vec![] });
         record.increments.extend(increments);
-        txn.put(&self.space, &self.record_key(Kind::Request, &key), &encode(&record)?)?;
-        self.log_own(txn, Kind::Request, &key)
+        txn.put(&self.space, &self.record_key(TransferItemKind::Request, &key), &encode(&record)?)?;
+        self.log_local_change(txn, TransferItemKind::Request, &key)
     }
 
     /// Merges a request record from another site. Returns false, without changing anything, if another transaction
@@ -124,58 +124,59 @@ impl LeaderlessCopy {
         &self,
         txn: &Txn,
         wait: LockWait,
-        role: Role,
+        role: ReplicaRole,
         key: &[u8],
         state: &[u8],
     ) -> Result<bool> {
-        let id = key.split_last_chunk::<BEHIND_ID>().ok_or_else(|| corrupt("request key"))?.0;
-        if !txn.lock(self.codec.locks(LOCKS), id, LockMode::Exclusive, wait).await? {
+        let id = key.split_last_chunk::<KEY_SUFFIX_LEN>().ok_or_else(|| corrupt("request key"))?.0;
+        if !txn.lock(self.codec.lock_namespace(REQUEST_LOCK_INDEX), id, LockMode::Exclusive, wait).await? {
             return Ok(false);
         }
-        let (theirs, own_key) = (decode::<Record>(state)?, self.own_record(id));
-        if let Some(own) = self.record(txn, &own_key)?.filter(|own| own.dot > theirs.dot && !own.increments.is_empty())
+        let (remote, local_key) = (decode::<StoredRequest>(state)?, self.local_request_key(id));
+        if let Some(local) =
+            self.read_request(txn, &local_key)?.filter(|local| local.dot > remote.dot && !local.increments.is_empty())
         {
-            for (row, _) in &own.increments {
+            for (row, _) in &local.increments {
                 // Writers lock the row before the request ID, so this can deadlock. The store then aborts one of the
                 // transactions.
-                if !self.lock(txn, row, wait).await? {
+                if !self.lock_row(txn, row, wait).await? {
                     return Ok(false);
                 }
             }
             // Skip this on a replica that is being rebuilt. The rows that it receives already include the undo that it
             // performed before losing its data.
-            for (row, increment) in own.increments.iter().filter(|_| role != Role::Void) {
-                self.take_back(txn, row, increment).await?;
+            for (row, increment) in local.increments.iter().filter(|_| role != ReplicaRole::Void) {
+                self.undo_increment(txn, row, increment).await?;
             }
-            let struck = Record { increments: vec![], ..own };
-            txn.put(&self.space, &self.record_key(Kind::Request, &own_key), &encode(&struck)?)?;
+            let undone = StoredRequest { increments: vec![], ..local };
+            txn.put(&self.space, &self.record_key(TransferItemKind::Request, &local_key), &encode(&undone)?)?;
         }
-        if self.record(txn, key)?.is_none() {
+        if self.read_request(txn, key)?.is_none() {
             // Store the record without increments, because only the site that made them can undo them.
-            let known = Record { increments: vec![], ..theirs };
-            txn.put(&self.space, &self.record_key(Kind::Request, key), &encode(&known)?)?;
+            let received = StoredRequest { increments: vec![], ..remote };
+            txn.put(&self.space, &self.record_key(TransferItemKind::Request, key), &encode(&received)?)?;
         }
         Ok(true)
     }
 
-    async fn take_back(&self, txn: &Txn, key: &[u8], increment: &Increment) -> Result<()> {
-        let (rules, (mut version, old)) = (self.rules()?, self.version(txn, key)?);
-        let before = Before::of(&version, old.as_ref());
+    async fn undo_increment(&self, txn: &Txn, key: &[u8], increment: &Increment) -> Result<()> {
+        let (rules, (mut version, old)) = (self.rules()?, self.latest_version(txn, key)?);
+        let before = PriorRowState::of(&version, old.as_ref());
         if !version.undo(rules, self.writer(txn)?, increment)? {
             return Ok(());
         }
-        let new = version.shown(rules);
+        let new = version.visible_row(rules);
         self.put_version(txn, key, before, &version, new.is_some())?;
-        self.show(txn, old, new).await?;
-        self.log_own(txn, Kind::Row, key)
+        self.replace_visible_row(txn, old, new).await?;
+        self.log_local_change(txn, TransferItemKind::Row, key)
     }
 
-    fn own_record(&self, id: &[u8]) -> Vec<u8> {
+    fn local_request_key(&self, id: &[u8]) -> Vec<u8> {
         [id, &self.fragment.to_be_bytes(), &self.site.0.to_be_bytes()].concat()
     }
 
-    fn record(&self, txn: &Txn, key: &[u8]) -> Result<Option<Record>> {
-        txn.latest(&self.space, &self.record_key(Kind::Request, key))?
+    fn read_request(&self, txn: &Txn, key: &[u8]) -> Result<Option<StoredRequest>> {
+        txn.latest(&self.space, &self.record_key(TransferItemKind::Request, key))?
             .map(|stored| decode(stored.payload()))
             .transpose()
     }

@@ -3,36 +3,39 @@
 //! Invariant: a transfer is read from one snapshot. It contains the state of every item that the snapshot's clock
 //! covers and the receiver's clock does not. A row that changed many times is sent once.
 
-use super::{LeaderlessCopy, ROWS, TOMBSTONES, encode, log_entry, prefixed, requests};
+use super::{LeaderlessReplica, ROWS, TOMBSTONES, encode, parse_log_key, requests, scan_prefix};
 use crate::kv::View;
-use atoll_model::leaderless::{Asked, Clock, Head, Item, Kind, Piece, Role, Shape};
+use atoll_model::leaderless::{
+    Clock, ReplicaRole, SchemaFingerprint, TransferChunk, TransferHeader, TransferItem, TransferItemKind,
+    TransferRequest,
+};
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use std::collections::BTreeMap;
 
 /// Limits on the bytes and on the number of items in one chunk.
-const PIECE_BYTES: usize = 1 << 20;
-const PIECE_ITEMS: usize = 2000;
+const MAX_CHUNK_BYTES: usize = 1 << 20;
+const MAX_CHUNK_ITEMS: usize = 2000;
 
 /// Memory limit for the keys that are buffered from the log for deduplication. Beyond this limit, a row may be sent
 /// more than once.
-const GATHERED_BYTES: usize = 16 << 20;
+const MAX_BUFFERED_KEY_BYTES: usize = 16 << 20;
 
 /// Estimated memory overhead per buffered key, in bytes.
 const KEY_OVERHEAD: usize = 96;
 
 /// An iterator over changed items: their kind, key and, if known, origin site.
-type Keys = Box<dyn Iterator<Item = Result<(Kind, Vec<u8>, Option<SiteId>)>> + Send>;
+type ChangedKeys = Box<dyn Iterator<Item = Result<(TransferItemKind, Vec<u8>, Option<SiteId>)>> + Send>;
 
 /// An iterator over the chunks of an outgoing transfer.
 pub struct Transfer {
-    copy: LeaderlessCopy,
+    replica: LeaderlessReplica,
     view: View,
-    keys: Keys,
-    gathered: BTreeMap<(Kind, Vec<u8>), Vec<SiteId>>,
-    is_over: bool,
+    keys: ChangedKeys,
+    buffered: BTreeMap<(TransferItemKind, Vec<u8>), Vec<SiteId>>,
+    is_finished: bool,
 }
 
-impl LeaderlessCopy {
+impl LeaderlessReplica {
     /// Returns true if `remote_clock` includes a commit of this site that the site no longer has, which means that its
     /// disk was rolled back.
     ///
@@ -40,12 +43,12 @@ impl LeaderlessCopy {
     ///
     /// # Errors
     /// Fails if the read fails.
-    pub fn has_lost(&self, theirs: &Clock) -> Result<bool> {
-        let (view, position) = (self.view(), theirs.get(self.site));
-        if position <= self.standing_in(&view)?.logged_since.get(self.site) {
+    pub fn has_lost_commits(&self, remote_clock: &Clock) -> Result<bool> {
+        let (view, position) = (self.view(), remote_clock.get(self.site));
+        if position <= self.replica_state_in(&view)?.logged_since.get(self.site) {
             return Ok(false);
         }
-        Ok(self.log(&view, self.site, position, position, false).next().transpose()?.is_none())
+        Ok(self.scan_log(&view, self.site, position, position, false).next().transpose()?.is_none())
     }
 
     /// Starts a transfer. Returns `None` if the receiver lacks deletions whose tombstones were purged here. Such a
@@ -54,70 +57,75 @@ impl LeaderlessCopy {
     /// # Errors
     /// Returns `SiteUnavailable` if this replica lacks the requested data, and `SerializationFailure` while the table
     /// definition is changing.
-    pub fn send(&self, asked: &Asked) -> Result<Option<(Head, Transfer)>> {
-        let (view, shape) = (self.view(), Shape::of(self.codec.table()));
+    pub fn send(&self, request: &TransferRequest) -> Result<Option<(TransferHeader, Transfer)>> {
+        let (view, shape) = (self.view(), SchemaFingerprint::of(self.codec.table()));
         self.check_shape(&view, shape)?;
-        let standing = self.standing_in(&view)?;
-        let since = match asked {
-            Asked::Since(clock) if !clock.covers(&standing.floor) => return Ok(None),
-            Asked::Since(clock) => Some(clock).filter(|clock| clock.covers(&standing.logged_since)),
-            Asked::Log => Some(&standing.logged_since),
-            Asked::Everything => None,
+        let replica_state = self.replica_state_in(&view)?;
+        let since = match request {
+            TransferRequest::Since(clock) if !clock.covers(&replica_state.floor) => return Ok(None),
+            TransferRequest::Since(clock) => Some(clock).filter(|clock| clock.covers(&replica_state.logged_since)),
+            TransferRequest::Log => Some(&replica_state.logged_since),
+            TransferRequest::Everything => None,
         };
-        if standing.role == Role::Void || (standing.role == Role::StandIn && since.is_none()) {
+        if replica_state.role == ReplicaRole::Void || (replica_state.role == ReplicaRole::StandIn && since.is_none()) {
             let message = format!("replica of table \"{}\" is incomplete", self.codec.table().name);
             return Err(Error::new(ErrorKind::SiteUnavailable, message));
         }
         let keys = match since {
-            Some(since) => self.logged(&view, since, &standing.clock),
-            None => self.everything(&view),
+            Some(since) => self.logged_keys(&view, since, &replica_state.clock),
+            None => self.all_keys(&view),
         };
-        let head = Head { is_whole: since.is_none(), standing, shape };
-        Ok(Some((head, Transfer { copy: self.clone(), view, keys, gathered: BTreeMap::new(), is_over: false })))
+        let header = TransferHeader { is_whole: since.is_none(), standing: replica_state, shape };
+        Ok(Some((
+            header,
+            Transfer { replica: self.clone(), view, keys, buffered: BTreeMap::new(), is_finished: false },
+        )))
     }
 
     /// Starts a transfer of all rows, even if the replica is void. Used when a fragment has no valid replica left.
     ///
     /// # Errors
     /// Fails if the read fails.
-    pub fn send_stale(&self) -> Result<(Head, Transfer)> {
-        let (view, shape) = (self.view(), Shape::of(self.codec.table()));
-        let head = Head { is_whole: true, standing: self.standing_in(&view)?, shape };
-        let keys = self.everything(&view);
-        Ok((head, Transfer { copy: self.clone(), view, keys, gathered: BTreeMap::new(), is_over: false }))
+    pub fn send_stale(&self) -> Result<(TransferHeader, Transfer)> {
+        let (view, shape) = (self.view(), SchemaFingerprint::of(self.codec.table()));
+        let header = TransferHeader { is_whole: true, standing: self.replica_state_in(&view)?, shape };
+        let keys = self.all_keys(&view);
+        Ok((header, Transfer { replica: self.clone(), view, keys, buffered: BTreeMap::new(), is_finished: false }))
     }
 
-    fn logged(&self, view: &View, since: &Clock, until: &Clock) -> Keys {
+    fn logged_keys(&self, view: &View, since: &Clock, until: &Clock) -> ChangedKeys {
         let of = |(origin, until): (SiteId, u64)| {
-            self.log(view, origin, since.get(origin) + 1, until, false).map(move |entry| {
+            self.scan_log(view, origin, since.get(origin) + 1, until, false).map(move |entry| {
                 let (key, _) = entry?;
-                log_entry(&key).map(|(_, kind, key)| (kind, key.to_vec(), Some(origin)))
+                parse_log_key(&key).map(|(_, kind, key)| (kind, key.to_vec(), Some(origin)))
             })
         };
         let behind = until.iter().filter(|(origin, until)| since.get(*origin) < *until);
         Box::new(behind.map(of).collect::<Vec<_>>().into_iter().flatten())
     }
 
-    fn everything(&self, view: &View) -> Keys {
-        let all = |kind: Kind, prefix: Vec<u8>| {
-            prefixed(view, &prefix).map(move |entry| entry.map(|(key, _)| (kind, key[prefix.len()..].to_vec(), None)))
+    fn all_keys(&self, view: &View) -> ChangedKeys {
+        let all = |kind: TransferItemKind, prefix: Vec<u8>| {
+            scan_prefix(view, &prefix)
+                .map(move |entry| entry.map(|(key, _)| (kind, key[prefix.len()..].to_vec(), None)))
         };
-        let rows = all(Kind::Row, self.key(ROWS, &[])).chain(all(Kind::Row, self.key(TOMBSTONES, &[])));
+        let rows = all(TransferItemKind::Row, self.key(ROWS, &[]))
+            .chain(all(TransferItemKind::Row, self.key(TOMBSTONES, &[])));
         let fragment = Some(self.fragment);
-        let requests = all(Kind::Request, self.record_key(Kind::Request, &[]))
+        let requests = all(TransferItemKind::Request, self.record_key(TransferItemKind::Request, &[]))
             .filter(move |entry| entry.as_ref().map_or(true, |(_, key, _)| requests::fragment_of(key) == fragment));
-        Box::new(rows.chain(requests).chain(all(Kind::Loss, self.record_key(Kind::Loss, &[]))))
+        Box::new(rows.chain(requests).chain(all(TransferItemKind::Loss, self.record_key(TransferItemKind::Loss, &[]))))
     }
 }
 
 impl Transfer {
-    fn gather(&mut self) -> Result<()> {
+    fn buffer_keys(&mut self) -> Result<()> {
         let mut bytes = 0;
-        while bytes < GATHERED_BYTES
+        while bytes < MAX_BUFFERED_KEY_BYTES
             && let Some((kind, key, origin)) = self.keys.next().transpose()?
         {
             let size = key.len() + KEY_OVERHEAD;
-            let origins = self.gathered.entry((kind, key)).or_insert_with(|| {
+            let origins = self.buffered.entry((kind, key)).or_insert_with(|| {
                 bytes += size;
                 vec![]
             });
@@ -129,38 +137,41 @@ impl Transfer {
 
     /// Returns the encoded state of an item. Returns `None` if the item was purged, which implies that all replicas
     /// have it.
-    fn state(&self, kind: Kind, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        if kind != Kind::Row {
-            return Ok(self.view.get(&self.copy.record_key(kind, key))?.map(|stored| stored.payload().to_vec()));
+    fn state(&self, kind: TransferItemKind, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        if kind != TransferItemKind::Row {
+            return Ok(self.view.get(&self.replica.record_key(kind, key))?.map(|stored| stored.payload().to_vec()));
         }
-        self.copy.encoded(|key| self.view.get(key), key)?.map(|(version, _)| encode(&version)).transpose()
+        self.replica
+            .read_encoded_version(|key| self.view.get(key), key)?
+            .map(|(version, _)| encode(&version))
+            .transpose()
     }
 
-    fn piece(&mut self) -> Result<Piece> {
-        let (mut piece, mut bytes) = (Piece::default(), 0);
-        while bytes < PIECE_BYTES && piece.items.len() < PIECE_ITEMS {
-            if self.gathered.is_empty() {
-                self.gather()?;
+    fn next_transfer_chunk(&mut self) -> Result<TransferChunk> {
+        let (mut chunk, mut bytes) = (TransferChunk::default(), 0);
+        while bytes < MAX_CHUNK_BYTES && chunk.items.len() < MAX_CHUNK_ITEMS {
+            if self.buffered.is_empty() {
+                self.buffer_keys()?;
             }
-            let Some(((kind, key), origins)) = self.gathered.pop_first() else {
-                piece.is_last = true;
+            let Some(((kind, key), origins)) = self.buffered.pop_first() else {
+                chunk.is_last = true;
                 break;
             };
             if let Some(state) = self.state(kind, &key)? {
                 bytes += key.len() + state.len();
-                piece.items.push(Item { kind, key, origins, state });
+                chunk.items.push(TransferItem { kind, key, origins, state });
             }
         }
-        Ok(piece)
+        Ok(chunk)
     }
 }
 
 impl Iterator for Transfer {
-    type Item = Result<Piece>;
+    type Item = Result<TransferChunk>;
 
-    fn next(&mut self) -> Option<Result<Piece>> {
-        let piece = (!self.is_over).then(|| self.piece())?;
-        self.is_over = piece.as_ref().map_or(true, |piece| piece.is_last);
-        Some(piece)
+    fn next(&mut self) -> Option<Result<TransferChunk>> {
+        let chunk = (!self.is_finished).then(|| self.next_transfer_chunk())?;
+        self.is_finished = chunk.as_ref().map_or(true, |chunk| chunk.is_last);
+        Some(chunk)
     }
 }

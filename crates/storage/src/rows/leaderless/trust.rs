@@ -4,15 +4,15 @@
 //! store gets a new *stale mark*, and a replica is trusted only if its trust record contains that mark. The record is
 //! written when a replica is created or has caught up.
 //!
-//! Invariant: an untrusted replica is reported as [`Role::Void`] outside the store. Its rows are retained until data
+//! Invariant: an untrusted replica is reported as [`ReplicaRole::Void`] outside the store. Its rows are retained until data
 //! from a valid replica replaces them.
 
-use super::{LeaderlessCopy, STANDING, TRUST, decode, encode, stored_standing};
-use crate::kv::{LockMode, LockWait, Stored, Txn, TxnOptions};
-use atoll_model::leaderless::{Role, Standing};
+use super::{LeaderlessReplica, REPLICA_STATE, TRUST, decode, decode_replica_state, encode};
+use crate::kv::{LockMode, LockWait, StoredValue, Txn, TxnOptions};
+use atoll_model::leaderless::{ReplicaProgress, ReplicaRole};
 use atoll_model::{Error, ErrorKind, Fragment, FragmentId, Result};
 
-impl LeaderlessCopy {
+impl LeaderlessReplica {
     /// Checks that the latest committed rows, which locks and writes operate on, can be trusted.
     ///
     /// # Errors
@@ -45,11 +45,11 @@ impl LeaderlessCopy {
         }
         // The replica appears stale until the commit is applied here. The lock prevents it from being cleared in the
         // meantime.
-        self.lock_copy(txn, LockMode::Shared, wait).await?;
+        self.lock_replica(txn, LockMode::Shared, wait).await?;
         // A restored store may still hold an earlier replica of a fragment that now moves back.
-        match stored_standing(txn.latest(&self.space, &self.key(STANDING, &[]))?)?.role {
-            Role::Untouched => self.put_trust(txn),
-            Role::Whole | Role::StandIn | Role::Void => Ok(()),
+        match decode_replica_state(txn.latest(&self.space, &self.key(REPLICA_STATE, &[]))?)?.role {
+            ReplicaRole::Untouched => self.put_trust(txn),
+            ReplicaRole::Whole | ReplicaRole::StandIn | ReplicaRole::Void => Ok(()),
         }
     }
 
@@ -59,19 +59,19 @@ impl LeaderlessCopy {
     ///
     /// # Errors
     /// Fails if the read fails.
-    pub fn can_resume(&self, source: &Standing) -> Result<bool> {
-        let own = self.recorded_standing(&self.view())?;
-        Ok(matches!(own.role, Role::Untouched | Role::Whole)
-            && own.clock.get(self.site) > source.clock.get(self.site)
-            && own.clock.covers(&source.floor)
-            && !self.has_lost(&source.clock)?)
+    pub fn can_resume(&self, source: &ReplicaProgress) -> Result<bool> {
+        let local = self.recorded_state(&self.view())?;
+        Ok(matches!(local.role, ReplicaRole::Untouched | ReplicaRole::Whole)
+            && local.clock.get(self.site) > source.clock.get(self.site)
+            && local.clock.covers(&source.floor)
+            && !self.has_lost_commits(&source.clock)?)
     }
 
     /// Marks a replica that has caught up as trusted. A replica that is void for another reason stays void.
     ///
     /// # Errors
     /// Fails if the write fails.
-    pub async fn trust(&self) -> Result<()> {
+    pub async fn mark_trusted(&self) -> Result<()> {
         let txn = self.store.begin(TxnOptions::default());
         self.put_trust(&txn)?;
         txn.commit().await.map(drop)
@@ -82,9 +82,9 @@ impl LeaderlessCopy {
     /// # Errors
     /// Fails if the write fails.
     pub async fn accept_loss(&self) -> Result<()> {
-        let before = self.recorded_standing(&self.view())?;
-        let standing = Standing {
-            role: Role::Whole,
+        let before = self.recorded_state(&self.view())?;
+        let state = ReplicaProgress {
+            role: ReplicaRole::Whole,
             clock: before.horizon.clone(),
             logged_since: before.horizon.clone(),
             merged_at: self.store.timestamp(),
@@ -95,18 +95,18 @@ impl LeaderlessCopy {
         for index in indexes {
             self.store.purge(&self.space, &self.key(index, &[]), 0).await?;
             let txn = self.store.begin(TxnOptions::default());
-            self.codec.build_index(self.at(&txn, LockWait::Never), index)?;
+            self.codec.build_index(self.write_context(&txn, LockWait::Never), index)?;
             txn.commit().await?;
         }
         let txn = self.store.begin(TxnOptions::default());
-        self.forget_old_shape(&txn)?;
-        self.put_standing(&txn, &standing)?;
+        self.delete_outdated_shape(&txn)?;
+        self.put_replica_state(&txn, &state)?;
         self.put_trust(&txn)?;
         txn.commit().await?;
-        self.drop_log(&before.logged_since, &standing.logged_since).await
+        self.drop_log(&before.logged_since, &state.logged_since).await
     }
 
-    pub(super) fn is_trusted(&self, get: impl FnOnce(&[u8]) -> Result<Option<Stored>>) -> Result<bool> {
+    pub(super) fn is_trusted(&self, get: impl FnOnce(&[u8]) -> Result<Option<StoredValue>>) -> Result<bool> {
         if self.stale_mark == 0 {
             return Ok(true);
         }
@@ -125,13 +125,14 @@ impl LeaderlessCopy {
 
     /// Returns true if the catalog allocates no replica to this site. The site can then only be a stand-in, for which
     /// old data is harmless.
-    pub(super) fn is_outside(&self) -> bool {
-        self.definition().is_some_and(|fragment| fragment.written().all(|site| site != self.site))
+    pub(super) fn is_unallocated(&self) -> bool {
+        self.fragment_definition().is_some_and(|fragment| fragment.written_replicas().all(|site| site != self.site))
     }
 
     pub(super) fn stale_error(&self) -> Error {
         let table = &self.codec.table().name;
-        let fragment = self.definition().map_or_else(|| self.fragment.to_string(), |f| format!("\"{}\"", f.name));
+        let fragment =
+            self.fragment_definition().map_or_else(|| self.fragment.to_string(), |f| format!("\"{}\"", f.name));
         Error::new(
             ErrorKind::SiteUnavailable,
             format!("a replica of fragment {fragment} of table \"{table}\" is stale"),
@@ -142,7 +143,7 @@ impl LeaderlessCopy {
 
     /// Returns the fragment's catalog entry. Also returns `None` if the table definition came from another node,
     /// because such a definition lists no fragments.
-    fn definition(&self) -> Option<&Fragment> {
+    fn fragment_definition(&self) -> Option<&Fragment> {
         self.codec.table().fragments.iter().find(|fragment| fragment.id == FragmentId(self.fragment))
     }
 }

@@ -4,48 +4,50 @@
 //! there are no siblings.
 
 use super::requests::Increments;
-use super::{Before, Encoded, LOG, LeaderlessCopy, VERSIONS, decode, prefixed};
+use super::{EncodedVersion, LOG, LeaderlessReplica, PriorRowState, VERSIONS, decode, scan_prefix};
 use crate::kv::{LockMode, LockWait, Txn};
-use crate::rows::write::PREFIX;
+use crate::rows::write::KEY_PREFIX_LEN;
 use crate::rows::{Change, TableCodec};
-use atoll_model::leaderless::{Dot, Kind, Role};
+use atoll_model::leaderless::{Dot, ReplicaRole, TransferItemKind};
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 
 /// Maximum size of a row in bytes. The row's version must fit in one message, even with one sibling for each replica
 /// that may be partitioned.
-const MAX_ROW: usize = 4 << 20;
+const MAX_ROW_BYTES: usize = 4 << 20;
 
 /// Maximum size in bytes of the values of a key or index entry. The values of an index entry may come from different
 /// writes, so the limit is divided equally among its columns.
-const MAX_KEY: usize = 8 << 10;
+const MAX_KEY_BYTES: usize = 8 << 10;
 
 impl TableCodec {
     /// Rejects a row of a leaderless table that would be too large to send, or to store after a merge. Such a row would
     /// block replication of its fragment forever.
     pub(crate) fn check_mergeable(&self, row: &[Value]) -> Result<()> {
-        let too_long = |what: String, most: usize| {
-            let message =
-                format!("{what} of leaderless table \"{}\" exceeds the maximum size of {most} bytes", self.table.name);
+        let too_long = |object: String, limit: usize| {
+            let message = format!(
+                "{object} of leaderless table \"{}\" exceeds the maximum size of {limit} bytes",
+                self.table.name
+            );
             Err(Error::new(ErrorKind::ProgramLimit, message).table(&self.table.name))
         };
         let size = |(at, _): &(usize, SqlType)| row[*at].size() - size_of::<Value>();
-        if row.iter().map(Value::size).sum::<usize>() > MAX_ROW {
-            return too_long("row".to_owned(), MAX_ROW);
+        if row.iter().map(Value::size).sum::<usize>() > MAX_ROW_BYTES {
+            return too_long("row".to_owned(), MAX_ROW_BYTES);
         }
-        if self.key.iter().map(size).sum::<usize>() > MAX_KEY {
-            return too_long("key".to_owned(), MAX_KEY);
+        if self.key.iter().map(size).sum::<usize>() > MAX_KEY_BYTES {
+            return too_long("key".to_owned(), MAX_KEY_BYTES);
         }
         for index in &self.indexes {
-            let most = MAX_KEY / index.columns.len();
-            if index.columns.iter().any(|column| size(column) > most) {
-                return too_long(format!("value in index \"{}\"", index.name), most);
+            let limit = MAX_KEY_BYTES / index.columns.len();
+            if index.columns.iter().any(|column| size(column) > limit) {
+                return too_long(format!("value in index \"{}\"", index.name), limit);
             }
         }
         Ok(())
     }
 }
 
-impl LeaderlessCopy {
+impl LeaderlessReplica {
     /// Applies changes like [`TableCodec::apply`](crate::rows::TableCodec::apply), and updates the row versions and the
     /// log. `request` is the request ID for deduplication.
     ///
@@ -53,78 +55,78 @@ impl LeaderlessCopy {
     /// Returns the errors of `apply`, `UniqueViolation` if the request was already executed, and `SiteUnavailable` if
     /// the replica is void.
     pub async fn write(&self, txn: &Txn, wait: LockWait, changes: Vec<Change>, request: Option<&str>) -> Result<()> {
-        self.lock_copy(txn, LockMode::Shared, wait).await?;
+        self.lock_replica(txn, LockMode::Shared, wait).await?;
         self.check_trusted(txn)?;
         if let Some(request) = request {
             self.claim_request(txn, wait, request).await?;
         }
         let (mut last, mut increments) = (Dot::ZERO, Increments::new());
         for change in changes {
-            let (row, is_insert, stays) = match change {
+            let (row, is_insert, is_live) = match change {
                 Change::Insert(row) => (row, true, true),
                 Change::Update { new, .. } => (new, false, true),
                 Change::Delete(row) => (row, false, false),
             };
-            let key = self.codec.key_of(self.fragment, &row)?.split_off(PREFIX);
-            if stays {
+            let key = self.codec.key_of(self.fragment, &row)?.split_off(KEY_PREFIX_LEN);
+            if is_live {
                 self.codec.check_mergeable(&row)?;
             }
-            if is_insert && !self.lock(txn, &key, wait).await? {
-                return Err(self.codec.not_available());
+            if is_insert && !self.lock_row(txn, &key, wait).await? {
+                return Err(self.codec.lock_not_available());
             }
-            let (mut version, old) = self.version(txn, &key)?;
+            let (mut version, old) = self.latest_version(txn, &key)?;
             match (&old, is_insert) {
-                (Some(_), true) => return Err(self.codec.duplicate(None, &row)),
+                (Some(_), true) => return Err(self.codec.unique_violation(None, &row)),
                 (None, false) => return Err(Error::internal("row to update or delete does not exist")),
                 _ => {}
             }
-            let (rules, before) = (self.rules()?, Before::of(&version, old.as_ref()));
-            let (dot, added) = version.write(rules, self.writer(txn)?, stays.then_some(row))?;
-            self.put_version(txn, &key, before, &version, stays)?;
-            self.show(txn, old, version.shown(rules)).await?;
-            self.log_own(txn, Kind::Row, &key)?;
+            let (rules, before) = (self.rules()?, PriorRowState::of(&version, old.as_ref()));
+            let (dot, added) = version.write(rules, self.writer(txn)?, is_live.then_some(row))?;
+            self.put_version(txn, &key, before, &version, is_live)?;
+            self.replace_visible_row(txn, old, version.visible_row(rules)).await?;
+            self.log_local_change(txn, TransferItemKind::Row, &key)?;
             last = dot;
             increments.extend(added.into_iter().filter(|_| request.is_some()).map(|added| (key.clone(), added)));
         }
-        request.map_or(Ok(()), |request| self.note_request(txn, request, last, increments))
+        request.map_or(Ok(()), |request| self.record_request(txn, request, last, increments))
     }
 
     /// Rewrites the rows that expose siblings, because the sibling data contains column names. Skips a void replica,
     /// which will receive all rows again.
-    pub(super) async fn renew_siblings(&self, txn: &Txn, wait: LockWait) -> Result<()> {
-        self.lock_copy(txn, LockMode::Shared, wait).await?;
-        if self.standing()?.0.role == Role::Void {
+    pub(super) async fn rewrite_sibling_rows(&self, txn: &Txn, wait: LockWait) -> Result<()> {
+        self.lock_replica(txn, LockMode::Shared, wait).await?;
+        if self.replica_state()?.0.role == ReplicaRole::Void {
             return Ok(());
         }
-        for entry in prefixed(&self.view(), &self.key(VERSIONS, &[])) {
+        for entry in scan_prefix(&self.view(), &self.key(VERSIONS, &[])) {
             let (key, stored) = entry?;
-            if !decode::<Encoded>(stored.payload())?.has_conflict() {
+            if !decode::<EncodedVersion>(stored.payload())?.has_conflict() {
                 continue;
             }
-            if !self.lock(txn, &key[PREFIX..], wait).await? {
-                return Err(self.codec.not_available());
+            if !self.lock_row(txn, &key[KEY_PREFIX_LEN..], wait).await? {
+                return Err(self.codec.lock_not_available());
             }
-            let (version, old) = self.version(txn, &key[PREFIX..])?;
-            self.show(txn, old, version.shown(self.rules()?)).await?;
+            let (version, old) = self.latest_version(txn, &key[KEY_PREFIX_LEN..])?;
+            self.replace_visible_row(txn, old, version.visible_row(self.rules()?)).await?;
         }
         Ok(())
     }
 
     /// Acquires the replica lock. Writers hold it in shared mode, which prevents the replica from being cleared while
     /// they are active.
-    pub(super) async fn lock_copy(&self, txn: &Txn, mode: LockMode, wait: LockWait) -> Result<()> {
+    pub(super) async fn lock_replica(&self, txn: &Txn, mode: LockMode, wait: LockWait) -> Result<()> {
         let key = [self.fragment.to_be_bytes(), self.site.0.to_be_bytes()].concat();
-        let is_locked = txn.lock(self.codec.locks(LOG), &key, mode, wait).await?;
-        if is_locked { Ok(()) } else { Err(self.codec.not_available()) }
+        let is_locked = txn.lock(self.codec.lock_namespace(LOG), &key, mode, wait).await?;
+        if is_locked { Ok(()) } else { Err(self.codec.lock_not_available()) }
     }
 
     /// Locks a row. Returns false if another transaction holds the lock and `wait` does not allow waiting.
-    pub(super) async fn lock(&self, txn: &Txn, key: &[u8], wait: LockWait) -> Result<bool> {
-        txn.lock(self.codec.locks(0), key, LockMode::Exclusive, wait).await
+    pub(super) async fn lock_row(&self, txn: &Txn, key: &[u8], wait: LockWait) -> Result<bool> {
+        txn.lock(self.codec.lock_namespace(0), key, LockMode::Exclusive, wait).await
     }
 
     /// Replaces the visible row `old` and its index entries with `new`. The caller must hold the row lock.
-    pub(super) async fn show(&self, txn: &Txn, old: Option<Row>, new: Option<Row>) -> Result<()> {
+    pub(super) async fn replace_visible_row(&self, txn: &Txn, old: Option<Row>, new: Option<Row>) -> Result<()> {
         let change = match (old, new) {
             (None, None) => return Ok(()),
             (None, Some(new)) => Change::Insert(new),
@@ -132,6 +134,6 @@ impl LeaderlessCopy {
             (Some(old), Some(new)) => Change::Update { old, new },
         };
         // Leaderless tables have no unique indexes, so no further locks are needed.
-        self.codec.apply(self.at(txn, LockWait::Never), &[change]).await
+        self.codec.apply(self.write_context(txn, LockWait::Never), &[change]).await
     }
 }

@@ -6,22 +6,22 @@
 //! [closed](SiteServer::close).
 
 mod commits;
-mod conversation;
 mod requests;
 mod scan;
+mod session;
 mod update;
 
-use self::commits::Commits;
-use self::conversation::Talk;
-use super::definitions::{Definitions, draw};
-use super::runs::Runs;
-use super::wire::{self, Sender};
+use self::commits::CommitOutcomes;
+use self::session::StreamSession;
+use super::definitions::{DefinitionCache, random_id};
+use super::incarnations::Incarnations;
+use super::wire::{self, SenderHeader};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{Branch, Site};
-use atoll_ports::transport::{Answerer, Conversation};
+use atoll_ports::transport::{RpcHandler, RpcStream};
 use bytes::Bytes;
 use std::fmt;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use tokio::time::Instant;
 
 /// The owner of the sites that a [`SiteServer`] serves.
 #[dyn_async]
-pub trait Host: Send + Sync {
+pub trait SiteHost: Send + Sync {
     /// Starts a query over replicas in this branch. The query sees the branch's state as of when this returns.
     ///
     /// # Errors
@@ -61,28 +61,28 @@ pub struct SiteServer(Arc<Server>);
 
 /// The state that all streams share.
 struct Server {
-    host: Arc<dyn Host>,
+    host: Arc<dyn SiteHost>,
     workers: Handle,
     /// A random id that distinguishes this process from earlier ones.
-    run: u64,
-    definitions: Definitions,
-    commits: Commits,
+    process_id: u64,
+    definitions: DefinitionCache,
+    commits: CommitOutcomes,
     /// The newest epoch that this process has admitted.
     epoch: watch::Sender<u64>,
     /// Held while an epoch is being admitted.
     admission: tokio::sync::Mutex<()>,
     /// The known incarnations. Requests from ended ones are rejected.
-    runs: watch::Sender<Runs>,
+    incarnations: watch::Sender<Incarnations>,
     /// The state up to which ended incarnations also have no operations in progress.
-    refused: tokio::sync::Mutex<Runs>,
+    fenced: tokio::sync::Mutex<Incarnations>,
     /// True if requests from other nodes are rejected.
     closed: watch::Sender<bool>,
-    began: Instant,
-    /// The time of the last message on a stream from another node, in microseconds since `began`.
-    heard: AtomicU64,
-    /// The time until which point reads are sent to the workers, in microseconds since `began`. Set after a slow read,
+    started_at: Instant,
+    /// The time of the last message on a stream from another node, in microseconds since `started_at`.
+    last_used_micros: AtomicU64,
+    /// The time until which point reads are sent to the workers, in microseconds since `started_at`. Set after a slow read,
     /// which probably went to disk.
-    waits_for_disk: AtomicU64,
+    offload_reads_until: AtomicU64,
 }
 
 impl SiteServer {
@@ -90,21 +90,21 @@ impl SiteServer {
     ///
     /// # Panics
     /// Panics if called outside a Tokio runtime.
-    pub fn new(host: Arc<dyn Host>) -> Arc<Self> {
+    pub fn new(host: Arc<dyn SiteHost>) -> Arc<Self> {
         Arc::new(SiteServer(Arc::new(Server {
             host,
             workers: Handle::current(),
-            run: draw(),
-            definitions: Definitions::default(),
-            commits: Commits::default(),
+            process_id: random_id(),
+            definitions: DefinitionCache::default(),
+            commits: CommitOutcomes::default(),
             epoch: watch::Sender::new(0),
             admission: tokio::sync::Mutex::default(),
-            runs: watch::Sender::default(),
-            refused: tokio::sync::Mutex::default(),
+            incarnations: watch::Sender::default(),
+            fenced: tokio::sync::Mutex::default(),
             closed: watch::Sender::default(),
-            began: Instant::now(),
-            heard: AtomicU64::new(0),
-            waits_for_disk: AtomicU64::new(0),
+            started_at: Instant::now(),
+            last_used_micros: AtomicU64::new(0),
+            offload_reads_until: AtomicU64::new(0),
         })))
     }
 
@@ -113,13 +113,13 @@ impl SiteServer {
     ///
     /// # Errors
     /// `CoordinatorChanged` if a newer epoch has been admitted, which fences them too.
-    pub async fn learn(&self, runs: &Runs, epoch: u64) -> Result<()> {
-        self.0.learn(runs, epoch).await
+    pub async fn fence_incarnations(&self, incarnations: &Incarnations, epoch: u64) -> Result<()> {
+        self.0.fence_incarnations(incarnations, epoch).await
     }
 
     /// Subscribes to the known incarnations, which [clients](super::RemoteNode::new) pass on to other nodes.
-    pub fn runs(&self) -> watch::Receiver<Runs> {
-        self.0.runs.subscribe()
+    pub fn incarnations(&self) -> watch::Receiver<Incarnations> {
+        self.0.incarnations.subscribe()
     }
 
     /// Rejects all other nodes until the server is [reopened](SiteServer::open). `epoch` is the latest one known to
@@ -138,8 +138,8 @@ impl SiteServer {
 
     /// Returns the time at which another node last used the sites.
     pub fn last_used(&self) -> Option<Instant> {
-        let heard = self.0.heard.load(Ordering::Relaxed);
-        (heard > 0).then(|| self.0.began + Duration::from_micros(heard))
+        let micros = self.0.last_used_micros.load(Ordering::Relaxed);
+        (micros > 0).then(|| self.0.started_at + Duration::from_micros(micros))
     }
 
     /// Resumes serving other nodes.
@@ -158,29 +158,29 @@ impl Server {
     /// Admits a request's epoch if it is new, and rejects it if it is outdated.
     async fn admit(&self, epoch: u64) -> Result<()> {
         if epoch > *self.epoch.borrow() {
-            let _one = self.admission.lock().await;
+            let _guard = self.admission.lock().await;
             if epoch > *self.epoch.borrow() {
                 self.host.admit(epoch).await?;
                 self.epoch.send_replace(epoch);
                 // Outcomes from older epochs can no longer be queried.
-                self.commits.forget(|_| true);
+                self.commits.remove_incarnations(|_| true);
             }
         }
-        if epoch < *self.epoch.borrow() { Err(changed()) } else { Ok(()) }
+        if epoch < *self.epoch.borrow() { Err(coordinator_changed()) } else { Ok(()) }
     }
 
-    async fn learn(&self, runs: &Runs, epoch: u64) -> Result<()> {
-        self.runs.send_if_modified(|known| {
-            let both = known.with(runs);
-            std::mem::replace(known, both) != *known
+    async fn fence_incarnations(&self, incarnations: &Incarnations, epoch: u64) -> Result<()> {
+        self.incarnations.send_if_modified(|known| {
+            let merged = known.merge(incarnations);
+            std::mem::replace(known, merged) != *known
         });
-        let mut refused = self.refused.lock().await;
-        let known = self.runs.borrow().clone();
-        if *refused != known {
+        let mut fenced = self.fenced.lock().await;
+        let known = self.incarnations.borrow().clone();
+        if *fenced != known {
             // Admission goes through the commit queue, so it waits for the commits that were already accepted.
             self.host.admit(epoch).await?;
-            self.commits.forget(|run| known.is_over(run));
-            *refused = known;
+            self.commits.remove_incarnations(|incarnation| known.has_ended(incarnation));
+            *fenced = known;
         }
         Ok(())
     }
@@ -190,15 +190,21 @@ impl Server {
     }
 
     /// Records that another node has just used the sites.
-    fn hears(&self) {
-        self.heard.store(self.now().max(1), Ordering::Relaxed);
+    fn record_use(&self) {
+        self.last_used_micros.store(self.now().max(1), Ordering::Relaxed);
     }
 
     fn now(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
+        u64::try_from(self.started_at.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    async fn hold(&self, sender: Sender, talk: Talk, opening: Bytes, conversation: Conversation) -> Result<()> {
+    async fn serve_stream(
+        &self,
+        sender: SenderHeader,
+        session: StreamSession,
+        opening: Bytes,
+        stream: RpcStream,
+    ) -> Result<()> {
         let mut closes = self.closed.subscribe();
         self.check_open()?;
         self.admit(sender.epoch).await?;
@@ -206,23 +212,23 @@ impl Server {
             biased;
             // This cannot fail, because `self` owns the sender.
             _ = closes.wait_for(|closed| *closed) => Err(closed()),
-            () = self.outlast(sender) => Err(changed()),
-            held = talk.hold(opening, conversation) => held,
+            () = self.wait_until_fenced(sender) => Err(coordinator_changed()),
+            outcome = session.serve(opening, stream) => outcome,
         }
     }
 
     /// Completes when the sender's epoch or incarnation has ended.
-    async fn outlast(&self, Sender { epoch, run, .. }: Sender) {
-        let (mut epochs, mut runs) = (self.epoch.subscribe(), self.runs.subscribe());
+    async fn wait_until_fenced(&self, SenderHeader { epoch, incarnation, .. }: SenderHeader) {
+        let (mut epochs, mut incarnations) = (self.epoch.subscribe(), self.incarnations.subscribe());
         // These cannot fail, because `self` owns the senders.
         tokio::select! {
             _ = epochs.wait_for(|newest| *newest > epoch) => {}
-            _ = runs.wait_for(|runs| runs.is_over(run)) => {}
+            _ = incarnations.wait_for(|incarnations| incarnations.has_ended(incarnation)) => {}
         }
     }
 }
 
-fn changed() -> Error {
+fn coordinator_changed() -> Error {
     Error::new(ErrorKind::CoordinatorChanged, "another node is now the cluster coordinator")
         .hint("Reconnect and retry the transaction.")
 }
@@ -235,36 +241,38 @@ fn closed() -> Error {
 }
 
 #[dyn_async]
-impl Answerer for SiteServer {
+impl RpcHandler for SiteServer {
     /// Handles a probe: admits its epoch, records ended incarnations, and returns this process's id and protocol
     /// version.
-    async fn answer(&self, _: NodeId, question: Bytes) -> Result<Bytes> {
-        let mut question = &question[..];
-        let sender: Sender = wire::read(&mut question)?;
+    async fn handle_call(&self, _: NodeId, request: Bytes) -> Result<Bytes> {
+        let mut request = &request[..];
+        let sender: SenderHeader = wire::read(&mut request)?;
         sender.check()?;
         self.0.check_open()?;
         self.0.admit(sender.epoch).await?;
         // Nodes with an earlier protocol version do not send incarnations.
-        if !question.is_empty() {
-            self.0.learn(&wire::read(&mut question)?, sender.epoch).await?;
+        if !request.is_empty() {
+            self.0.fence_incarnations(&wire::read(&mut request)?, sender.epoch).await?;
         }
-        let mut answer = vec![];
-        wire::write(&self.0.run, &mut answer)?;
-        wire::write(&wire::VERSION, &mut answer)?;
-        Ok(answer.into())
+        let mut response = vec![];
+        wire::write(&self.0.process_id, &mut response)?;
+        wire::write(&wire::VERSION, &mut response)?;
+        Ok(response.into())
     }
 
-    async fn converse(&self, _: NodeId, opening: Bytes, conversation: Conversation) -> Result<()> {
-        let (sender, talk, opening) = Talk::open(&self.0, opening)?;
-        let (server, is_short) = (self.0.clone(), talk.is_beside());
-        let holding = async move { server.hold(sender, talk, opening, conversation).await };
+    async fn handle_stream(&self, _: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
+        let (sender, session, opening) = StreamSession::open(&self.0, opening)?;
+        let (server, is_short) = (self.0.clone(), session.is_shared());
+        let serving = async move { server.serve_stream(sender, session, opening, stream).await };
         if is_short {
-            return holding.await;
+            return serving.await;
         }
-        match self.0.workers.spawn(holding).await {
-            Ok(held) => held,
+        match self.0.workers.spawn(serving).await {
+            Ok(outcome) => outcome,
             // If the task did not panic, the runtime is shutting down.
-            Err(gone) => gone.try_into_panic().map_or_else(|_| Err(closed()), |panic| std::panic::resume_unwind(panic)),
+            Err(error) => {
+                error.try_into_panic().map_or_else(|_| Err(closed()), |panic| std::panic::resume_unwind(panic))
+            }
         }
     }
 }

@@ -2,11 +2,11 @@
 
 use super::Server;
 use super::update::update_row;
-use crate::site::remote::wire::{Outcome, Question, Request, Sender, Wanted};
+use crate::site::remote::wire::{Outcome, Request, RowRequest, SenderHeader, SiteRequest};
 use atoll_model::{Error, Result, Row, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::site::{
-    Belonging, Branch, BranchOptions, Drift, Finished, FragmentStatistics, LockedRow, PreparedBranch,
+    Branch, BranchOptions, Drift, FinishOutcome, FragmentStatistics, LockedRow, PlacementCheck, PreparedBranch,
 };
 use serde::Serialize;
 use std::sync::Arc;
@@ -16,115 +16,125 @@ use tokio::task::JoinError;
 /// The body of a response. It is serialized without a tag, because the request determines its type.
 #[derive(Serialize)]
 #[serde(untagged)]
-pub(super) enum Answer {
+pub(super) enum ResponseBody {
     Done(()),
     Flag(bool),
     Row(Option<Row>),
     Rows(Vec<Result<Option<Row>>>),
     Locked(Vec<LockedRow>),
     Time(Timestamp),
-    Belonging(Belonging),
+    Belonging(PlacementCheck),
     Digest(Digest),
     Drift(Vec<Drift>),
     Version(Option<u64>),
     Statistics(FragmentStatistics),
     Prepared(Vec<PreparedBranch>),
-    Finished(Finished),
+    Finished(FinishOutcome),
     Outcome(Outcome),
 }
 
 /// Executes a request on a branch, on behalf of the given incarnation.
-pub(super) async fn answer(
+pub(super) async fn handle_branch_request(
     server: Arc<Server>,
-    run: u32,
+    incarnation: u32,
     branch: Arc<dyn Branch>,
     request: Request<'static>,
-) -> Result<Answer> {
+) -> Result<ResponseBody> {
     let replica = |at| server.definitions.replica(at);
     Ok(match request {
-        Request::TakeSnapshot => Answer::Done(branch.take_snapshot().await?),
-        Request::Get(at, key) => Answer::Row(branch.get(&replica(at)?, &key).await?),
-        Request::Lock(at, keys, mode, wait) => Answer::Locked(branch.lock(&replica(at)?, &keys, mode, wait).await?),
-        Request::FindUnique(at, index, values, mode) => {
-            Answer::Row(branch.find_unique(&replica(at)?, index, &values, mode).await?)
+        Request::TakeSnapshot => ResponseBody::Done(branch.take_snapshot().await?),
+        Request::Get(at, key) => ResponseBody::Row(branch.get(&replica(at)?, &key).await?),
+        Request::Lock(at, keys, mode, wait) => {
+            ResponseBody::Locked(branch.lock(&replica(at)?, &keys, mode, wait).await?)
         }
-        Request::Apply(at, changes) => Answer::Done(branch.apply(&replica(at)?, changes.into_owned()).await?),
+        Request::FindUnique(at, index, values, mode) => {
+            ResponseBody::Row(branch.find_unique(&replica(at)?, index, &values, mode).await?)
+        }
+        Request::Apply(at, changes) => ResponseBody::Done(branch.apply(&replica(at)?, changes.into_owned()).await?),
         Request::ApplyOnce(at, changes, request) => {
-            Answer::Done(branch.apply_once(&replica(at)?, changes.into_owned(), &request).await?)
+            ResponseBody::Done(branch.apply_once(&replica(at)?, changes.into_owned(), &request).await?)
         }
         Request::UpdateRow(at, key, set) => {
-            Answer::Flag(update_row(&*branch, &replica(at)?, key.into_owned(), &set).await?)
+            ResponseBody::Flag(update_row(&*branch, &replica(at)?, key.into_owned(), &set).await?)
         }
-        Request::BuildIndex(at, index) => Answer::Done(branch.build_index(&replica(at)?, index).await?),
-        Request::Define(at, before) => Answer::Done(branch.define(&replica(at)?, before.table().as_deref()).await?),
-        Request::Misplaced(at) => Answer::Belonging(branch.misplaced(&replica(at)?).await?),
-        Request::Digest(at, range) => Answer::Digest(branch.digest(&replica(at)?, &range).await?),
-        Request::Drift(at) => Answer::Drift(branch.drift(&replica(at)?).await?),
-        Request::Version(at) => Answer::Version(branch.version(&replica(at)?).await?),
-        Request::Clear(at) => Answer::Done(branch.clear(&replica(at)?).await?),
+        Request::BuildIndex(at, index) => ResponseBody::Done(branch.build_index(&replica(at)?, index).await?),
+        Request::Define(at, before) => {
+            ResponseBody::Done(branch.define(&replica(at)?, before.table().as_deref()).await?)
+        }
+        Request::Misplaced(at) => ResponseBody::Belonging(branch.misplaced(&replica(at)?).await?),
+        Request::Digest(at, range) => ResponseBody::Digest(branch.digest(&replica(at)?, &range).await?),
+        Request::Drift(at) => ResponseBody::Drift(branch.drift(&replica(at)?).await?),
+        Request::Version(at) => ResponseBody::Version(branch.version(&replica(at)?).await?),
+        Request::Clear(at) => ResponseBody::Done(branch.clear(&replica(at)?).await?),
         Request::Commit(number) => {
-            let committing = async move { server.commits.make(run, number, branch.commit()).await };
-            Answer::Time(to_its_end(committing).await?)
+            let committing = async move { server.commits.run_commit(incarnation, number, branch.commit()).await };
+            ResponseBody::Time(run_to_completion(committing).await?)
         }
-        Request::Prepare(name) => Answer::Done(to_its_end(async move { branch.prepare(&name).await }).await?),
-        Request::Scan(..) | Request::Query(_) | Request::Beside(_) => {
+        Request::Prepare(name) => {
+            ResponseBody::Done(run_to_completion(async move { branch.prepare(&name).await }).await?)
+        }
+        Request::Scan(..) | Request::Query(_) | Request::Site(_) => {
             return Err(Error::internal("unexpected request type for a branch call"));
         }
     })
 }
 
 /// Executes a request that belongs to no branch.
-pub(super) async fn answer_beside(server: Arc<Server>, sender: Sender, question: Question<'static>) -> Result<Answer> {
+pub(super) async fn handle_site_request(
+    server: Arc<Server>,
+    sender: SenderHeader,
+    request: SiteRequest<'static>,
+) -> Result<ResponseBody> {
     let epoch = sender.epoch;
     let site = |id| server.host.site(id, epoch);
-    Ok(match question {
-        Question::Read(rows) => Answer::Rows(read(&server, epoch, rows).await?),
-        Question::Statistics(id, fragment) => Answer::Statistics(site(id)?.statistics(fragment)),
-        Question::Purge(id, fragment) => {
+    Ok(match request {
+        SiteRequest::Read(rows) => ResponseBody::Rows(read(&server, epoch, rows).await?),
+        SiteRequest::Statistics(id, fragment) => ResponseBody::Statistics(site(id)?.statistics(fragment)),
+        SiteRequest::Purge(id, fragment) => {
             let (site, workers) = (site(id)?, server.workers.clone());
             let purging = workers.spawn(async move { site.purge(fragment).await });
-            Answer::Done(purging.await.unwrap_or_else(|panic| Err(panicked(&panic)))?)
+            ResponseBody::Done(purging.await.unwrap_or_else(|panic| Err(panicked(&panic)))?)
         }
-        Question::Prepared(id) => Answer::Prepared(site(id)?.prepared().await?),
-        Question::Finish(id, name, commit) => {
+        SiteRequest::Prepared(id) => ResponseBody::Prepared(site(id)?.prepared().await?),
+        SiteRequest::Finish(id, name, commit) => {
             let site = site(id)?;
-            Answer::Finished(to_its_end(async move { site.finish(&name, commit).await }).await?)
+            ResponseBody::Finished(run_to_completion(async move { site.finish(&name, commit).await }).await?)
         }
-        Question::Outcome { run: process_id, commit } if process_id == server.run => {
-            Answer::Outcome(server.commits.outcome(sender.run, commit).await)
+        SiteRequest::Outcome { run: process_id, commit } if process_id == server.process_id => {
+            ResponseBody::Outcome(server.commits.outcome(sender.incarnation, commit).await)
         }
-        Question::Outcome { .. } => Answer::Outcome(Outcome::Forgotten),
+        SiteRequest::Outcome { .. } => ResponseBody::Outcome(Outcome::Unknown),
     })
 }
 
 /// How long, in microseconds, point reads may run on the event loop that received them. Longer reads would delay other
 /// requests, including heartbeats.
-const MOMENT: u64 = 500;
+const INLINE_READ_BUDGET_MICROS: u64 = 500;
 
 /// How long, in microseconds, point reads are sent to the workers after that limit was exceeded.
-const PAUSE: u64 = 50_000;
+const OFFLOAD_MICROS: u64 = 50_000;
 
 /// Reads committed rows in one snapshot, which is taken after all of them were requested.
-async fn read(server: &Arc<Server>, epoch: u64, rows: Vec<Wanted<'static>>) -> Result<Vec<Result<Option<Row>>>> {
+async fn read(server: &Arc<Server>, epoch: u64, rows: Vec<RowRequest<'static>>) -> Result<Vec<Result<Option<Row>>>> {
     let Some(first) = rows.first() else { return Ok(vec![]) };
     let options = BranchOptions { read_only: true, ..BranchOptions::default() };
     let branch = server.host.site(first.at.site, epoch)?.begin(options).await?;
     let (began, mut found, mut rows) = (server.now(), Vec::with_capacity(rows.len()), rows.into_iter());
-    while began >= server.waits_for_disk.load(Ordering::Relaxed)
+    while began >= server.offload_reads_until.load(Ordering::Relaxed)
         && let Some(row) = rows.next()
     {
         found.push(read_one(server, &*branch, row).await);
         let now = server.now();
-        if now > began + MOMENT {
-            server.waits_for_disk.store(now + PAUSE, Ordering::Relaxed);
+        if now > began + INLINE_READ_BUDGET_MICROS {
+            server.offload_reads_until.store(now + OFFLOAD_MICROS, Ordering::Relaxed);
         }
     }
     if rows.len() > 0 {
-        let there = server.clone();
+        let worker_server = server.clone();
         let reading = server.workers.spawn(async move {
             let mut found = Vec::with_capacity(rows.len());
             for row in rows {
-                found.push(read_one(&there, &*branch, row).await);
+                found.push(read_one(&worker_server, &*branch, row).await);
             }
             found
         });
@@ -136,7 +146,7 @@ async fn read(server: &Arc<Server>, epoch: u64, rows: Vec<Wanted<'static>>) -> R
 async fn read_one(
     server: &Server,
     branch: &dyn Branch,
-    Wanted { at, key, columns }: Wanted<'static>,
+    RowRequest { at, key, columns }: RowRequest<'static>,
 ) -> Result<Option<Row>> {
     // The read is its statement's only operation, so a failure here has no effects.
     let at = server.definitions.replica(at).map_err(Error::before_any_effect)?;
@@ -151,7 +161,7 @@ async fn read_one(
 
 /// Runs `work` in a separate task, so that it completes even if the caller is cancelled. Deciding a transaction must
 /// not be interrupted.
-async fn to_its_end<T: Send + 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
+async fn run_to_completion<T: Send + 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
     tokio::spawn(work).await.unwrap_or_else(|panic| Err(panicked(&panic)))
 }
 

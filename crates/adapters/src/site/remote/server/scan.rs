@@ -16,41 +16,41 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::AbortHandle;
 
 /// A scan that continues in a task. Dropping it aborts the task.
-pub(super) struct Scanning {
-    allowed: Arc<Semaphore>,
+pub(super) struct ScanTask {
+    credit: Arc<Semaphore>,
     reading: AbortHandle,
 }
 
-impl Scanning {
-    fn start(batches: Batches, allowed: u32, rest: &mpsc::Sender<Portion>) -> Scanning {
-        let allowed = Arc::new(Semaphore::new(allowed as usize));
-        let reading = tokio::spawn(go_on(batches, allowed.clone(), rest.clone())).abort_handle();
-        Scanning { allowed, reading }
+impl ScanTask {
+    fn start(batches: BatchWriter, credit: u32, batch_sender: &mpsc::Sender<ScanChunk>) -> ScanTask {
+        let credit = Arc::new(Semaphore::new(credit as usize));
+        let reading = tokio::spawn(stream_batches(batches, credit.clone(), batch_sender.clone())).abort_handle();
+        ScanTask { credit, reading }
     }
 
     /// Adds credit for batches that the client has consumed.
-    pub(super) fn allow(&self, batches: u32) {
+    pub(super) fn add_credit(&self, batches: u32) {
         // A client cannot have consumed more than one window, so cap the credit.
-        let allowed = (batches as usize).min(WINDOW as usize);
-        self.allowed.add_permits(allowed);
+        let credit = (batches as usize).min(WINDOW as usize);
+        self.credit.add_permits(credit);
     }
 }
 
-impl Drop for Scanning {
+impl Drop for ScanTask {
     fn drop(&mut self) {
         self.reading.abort();
     }
 }
 
 /// The frames that a scan task has produced.
-pub(super) struct Portion {
+pub(super) struct ScanChunk {
     pub(super) frames: Outbox,
     /// The scan's request number, if these are its last frames.
     pub(super) last_of: Option<u64>,
 }
 
 /// Encodes a scan's batches as frames.
-struct Batches {
+struct BatchWriter {
     number: u64,
     stream: BatchStream,
     encoder: Option<StreamEncoder>,
@@ -62,10 +62,10 @@ pub(super) fn begin(
     stream: Result<BatchStream>,
     size: usize,
     out: &mut Outbox,
-    rest: &mpsc::Sender<Portion>,
-) -> Result<Option<Scanning>> {
+    batch_sender: &mpsc::Sender<ScanChunk>,
+) -> Result<Option<ScanTask>> {
     let mut batches = match stream {
-        Ok(stream) => Batches { number, stream, encoder: None },
+        Ok(stream) => BatchWriter { number, stream, encoder: None },
         Err(error) => return fail(number, &error, out).map(|()| None),
     };
     let mut sent = 0;
@@ -81,42 +81,42 @@ pub(super) fn begin(
             break;
         }
     }
-    Ok(Some(Scanning::start(batches, WINDOW - sent, rest)))
+    Ok(Some(ScanTask::start(batches, WINDOW - sent, batch_sender)))
 }
 
 /// Starts a query entirely in a task, so that its computation does not delay the branch's other requests.
-pub(super) fn beside(
+pub(super) fn spawn_query(
     number: u64,
     stream: Result<BatchStream>,
     out: &mut Outbox,
-    rest: &mpsc::Sender<Portion>,
-) -> Result<Option<Scanning>> {
+    batch_sender: &mpsc::Sender<ScanChunk>,
+) -> Result<Option<ScanTask>> {
     match stream {
-        Ok(stream) => Ok(Some(Scanning::start(Batches { number, stream, encoder: None }, WINDOW, rest))),
+        Ok(stream) => Ok(Some(ScanTask::start(BatchWriter { number, stream, encoder: None }, WINDOW, batch_sender))),
         Err(error) => fail(number, &error, out).map(|()| None),
     }
 }
 
-async fn go_on(mut batches: Batches, allowed: Arc<Semaphore>, to: mpsc::Sender<Portion>) {
+async fn stream_batches(mut batches: BatchWriter, credit: Arc<Semaphore>, to: mpsc::Sender<ScanChunk>) {
     loop {
         // Report a panic as an error. Otherwise the client would wait forever.
         let next = AssertUnwindSafe(batches.stream.next()).catch_unwind().await;
         let next = next.unwrap_or_else(|_| Some(Err(Error::internal("scan task panicked"))));
         if matches!(next, Some(Ok(_))) {
             // The semaphore is never closed.
-            let Ok(permit) = allowed.acquire().await else { return };
+            let Ok(permit) = credit.acquire().await else { return };
             permit.forget();
         }
         let mut frames = Outbox::default();
         let more = batches.write(next, &mut frames).unwrap_or(false);
         let last_of = (!more).then_some(batches.number);
-        if to.send(Portion { frames, last_of }).await.is_err() || !more {
+        if to.send(ScanChunk { frames, last_of }).await.is_err() || !more {
             return;
         }
     }
 }
 
-impl Batches {
+impl BatchWriter {
     /// Writes the next batch, error or end marker. Returns false if the scan has ended.
     fn write(&mut self, next: Option<Result<RecordBatch>>, out: &mut Outbox) -> Result<bool> {
         let written = match next {
@@ -136,12 +136,12 @@ impl Batches {
             Some(encoder) => encoder,
             none => none.insert(StreamEncoder::try_new(&batch.schema()).map_err(failed)?),
         };
-        let portions = encoder.encode(batch).map_err(failed)?;
+        let buffers = encoder.encode(batch).map_err(failed)?;
         out.frame(|to| {
             wire::write(&self.number, to)?;
             wire::write(&Ok::<_, Error>(Part::Batch), to)?;
-            to.reserve(portions.iter().map(|portion| portion.len()).sum());
-            portions.iter().for_each(|portion| to.extend_from_slice(portion));
+            to.reserve(buffers.iter().map(|buffer| buffer.len()).sum());
+            buffers.iter().for_each(|buffer| to.extend_from_slice(buffer));
             // The decoder returns a batch with an empty body only once another byte follows it.
             to.push(0);
             Ok(())
@@ -153,9 +153,9 @@ fn fail(number: u64, error: &Error, out: &mut Outbox) -> Result<()> {
     end(number, &Err(error.clone()), out)
 }
 
-fn end(number: u64, how: &Result<Part>, out: &mut Outbox) -> Result<()> {
+fn end(number: u64, part: &Result<Part>, out: &mut Outbox) -> Result<()> {
     out.frame(|to| {
         wire::write(&number, to)?;
-        wire::write(how, to)
+        wire::write(part, to)
     })
 }

@@ -3,7 +3,7 @@
 //! Invariant: the expressions contain only addition, subtraction and multiplication of integers of one type. They
 //! therefore give the same results and overflow errors here as in the executor.
 
-use crate::site::remote::wire::damaged;
+use crate::site::remote::wire::malformed_message;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use atoll_ports::query::{Arithmetic, SiteExpr};
 use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
@@ -19,25 +19,28 @@ pub(super) async fn update_row(
     let Some(old) = locked.pop().and_then(|locked| locked.row) else { return Ok(false) };
     let mut new = old.clone();
     for (position, expr) in set {
-        *new.get_mut(*position).ok_or_else(|| damaged(&"column position is out of range"))? = value(&old, expr)?;
+        *new.get_mut(*position).ok_or_else(|| malformed_message(&"column position is out of range"))? =
+            evaluate(&old, expr)?;
     }
     branch.apply(at, vec![RowChange::Update { old, new }]).await?;
     Ok(true)
 }
 
-fn value(row: &[Value], expr: &SiteExpr) -> Result<Value> {
+fn evaluate(row: &[Value], expr: &SiteExpr) -> Result<Value> {
     match expr {
         SiteExpr::Column { position, .. } => {
-            row.get(*position).cloned().ok_or_else(|| damaged(&"column position is out of range"))
+            row.get(*position).cloned().ok_or_else(|| malformed_message(&"column position is out of range"))
         }
         SiteExpr::Value(_, value) => Ok(value.clone()),
-        SiteExpr::Arithmetic(how, left, right, ty) => {
-            let (left, right) = (value(row, left)?, value(row, right)?);
+        SiteExpr::Arithmetic(operator, left, right, ty) => {
+            let (left, right) = (evaluate(row, left)?, evaluate(row, right)?);
             if left.is_null() || right.is_null() {
                 return Ok(Value::Null);
             }
-            let (Some(left), Some(right)) = (left.as_i64(), right.as_i64()) else { return Err(unknown(expr)) };
-            let result = match how {
+            let (Some(left), Some(right)) = (left.as_i64(), right.as_i64()) else {
+                return Err(unsupported_expression(expr));
+            };
+            let result = match operator {
                 Arithmetic::Add => left.checked_add(right),
                 Arithmetic::Subtract => left.checked_sub(right),
                 Arithmetic::Multiply => left.checked_mul(right),
@@ -45,14 +48,14 @@ fn value(row: &[Value], expr: &SiteExpr) -> Result<Value> {
             let fits = match ty {
                 SqlType::Int4 => result.and_then(|n| i32::try_from(n).ok()).map(Value::Int4),
                 SqlType::Int8 => result.map(Value::Int8),
-                _ => return Err(unknown(expr)),
+                _ => return Err(unsupported_expression(expr)),
             };
             fits.ok_or_else(|| Error::new(ErrorKind::NumericOutOfRange, format!("{ty} out of range")))
         }
-        other => Err(unknown(other)),
+        other => Err(unsupported_expression(other)),
     }
 }
 
-fn unknown(expr: &SiteExpr) -> Error {
+fn unsupported_expression(expr: &SiteExpr) -> Error {
     Error::unsupported(format!("{expr:?} is not supported in a single-row update"))
 }

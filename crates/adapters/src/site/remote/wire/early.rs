@@ -5,7 +5,7 @@
 
 use atoll_model::{
     Check, Column, ColumnId, ForeignKey, Fragmentation, Fragments, Index, OnReplicaDown, ReadBalance, RelationId,
-    Replication, Splitting, Table,
+    RepartitionState, Replication, Table,
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -28,7 +28,7 @@ struct Early {
     read_balance: ReadBalance,
     on_replica_down: OnReplicaDown,
     #[serde(skip)]
-    splitting: Splitting,
+    splitting: RepartitionState,
 }
 
 pub(super) fn serialize<S: Serializer>(table: &Table, to: S) -> Result<S::Ok, S::Error> {

@@ -1,25 +1,25 @@
 //! Tests of protocol compatibility between versions.
 
 use super::*;
-use crate::site::remote::Runs;
+use crate::site::remote::Incarnations;
 use atoll_model::{
     Column, ColumnId, Fragmentation, OnReplicaDown, ReadBalance, RelationId, Replication, Row, SqlType, Timestamp,
 };
 use atoll_ports::digest::Digest;
 use atoll_ports::query::{Aggregate, Arithmetic, Comparison, Output, SortKey, Source, SourceJoin, WindowFunction};
 use atoll_ports::site::{
-    Belonging, Drift, Finished, FragmentStatistics, LockedRow, Misplaced, PreparedBranch, ReadConsistency,
+    Drift, FinishOutcome, FragmentStatistics, LockedRow, Misplaced, PlacementCheck, PreparedBranch, ReadConsistency,
 };
 use std::ops::Bound;
 
-fn written(value: &impl Serialize) -> Result<Vec<u8>> {
+fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
     let mut out = vec![];
     write(value, &mut out)?;
     Ok(out)
 }
 
-fn at() -> At {
-    At { site: SiteId(3), fragment: FragmentId(400), table: 5, definition: Definition::None }
+fn at() -> ReplicaRef {
+    ReplicaRef { site: SiteId(3), fragment: FragmentId(400), table: 5, definition: Definition::None }
 }
 
 /// Returns one value of each kind.
@@ -80,7 +80,7 @@ fn expressions() -> Vec<SiteExpr> {
     all
 }
 
-fn query() -> SiteQuery<At> {
+fn query() -> SiteQuery<ReplicaRef> {
     let expr = || SiteExpr::Column { source: 1, position: 2, ty: SqlType::Text };
     let source = |join| Source { replica: at(), beside: vec![FragmentId(401)], join };
     let joins = [SourceJoin::First, SourceJoin::Inner(vec![expr()]), SourceJoin::Left(vec![expr()])];
@@ -111,13 +111,13 @@ fn requests() -> Vec<Request<'static>> {
     };
     let (old, new) = (values(), vec![Value::Null]);
     let changes = vec![RowChange::Insert(values()), RowChange::Update { old, new }, RowChange::Delete(vec![])];
-    let questions = vec![
-        Question::Read(vec![Wanted { at: at(), key: key(), columns: Columns::new(&[0, 70]) }]),
-        Question::Statistics(SiteId(3), FragmentId(4)),
-        Question::Purge(SiteId(3), FragmentId(4)),
-        Question::Prepared(SiteId(3)),
-        Question::Finish(SiteId(3), Cow::Owned(name()), true),
-        Question::Outcome { run: 1, commit: 2 },
+    let site_requests = vec![
+        SiteRequest::Read(vec![RowRequest { at: at(), key: key(), columns: ColumnMask::new(&[0, 70]) }]),
+        SiteRequest::Statistics(SiteId(3), FragmentId(4)),
+        SiteRequest::Purge(SiteId(3), FragmentId(4)),
+        SiteRequest::Prepared(SiteId(3)),
+        SiteRequest::Finish(SiteId(3), Cow::Owned(name()), true),
+        SiteRequest::Outcome { run: 1, commit: 2 },
     ];
     let mut all = vec![
         Request::TakeSnapshot,
@@ -140,55 +140,57 @@ fn requests() -> Vec<Request<'static>> {
         Request::Query(Box::new(query())),
         Request::Version(at()),
     ];
-    all.extend(questions.into_iter().map(Request::Beside));
+    all.extend(site_requests.into_iter().map(Request::Site));
     all
 }
 
-fn answers() -> Result<Vec<Vec<u8>>> {
-    let refusal =
-        Error::new(ErrorKind::LockTimeout, "late").detail("d").hint("h").position(3).constraint("c").table("t");
+fn responses() -> Result<Vec<Vec<u8>>> {
+    let error = Error::new(ErrorKind::LockTimeout, "late").detail("d").hint("h").position(3).constraint("c").table("t");
     let misplaced = Misplaced { rows: 1, key: vec![Value::Int4(1)], place: vec![] };
     let since = Some(5);
     Ok(vec![
-        written(&Standing { writes: true, locks: false })?,
-        written(&Note::Greeting(Greeting { run: 1, owner: 2 }))?,
-        written(&Note::Blocked(vec![3]))?,
-        written(&[Part::Batch, Part::End])?,
-        written(&Ok::<_, Error>(Some(values())))?,
-        written(&Err::<(), _>(refusal.indeterminate().before_any_effect()))?,
-        written(&LockedRow { locked: true, row: Some(vec![]), changed: false })?,
-        written(&[Belonging::All, Belonging::AllBut(misplaced), Belonging::Unknown])?,
-        written(&Digest { rows: 1, sum: 1 << 70 })?,
-        written(&Drift { object: "o".into(), detail: "d".into(), readable: true })?,
-        written(&FragmentStatistics { rows: 1, bytes: 2, modifications: 3 })?,
-        written(&PreparedBranch { name: PreparedName::new("atoll_1")?, since })?,
-        written(&[Finished::Now, Finished::Missing])?,
-        written(&[Outcome::Ended(Ok(Timestamp(9))), Outcome::Never, Outcome::Forgotten])?,
+        encode(&BranchStatus { writes: true, locks: false })?,
+        encode(&Notification::Greeting(Greeting { process_id: 1, owner: 2 }))?,
+        encode(&Notification::Blocked(vec![3]))?,
+        encode(&[Part::Batch, Part::End])?,
+        encode(&Ok::<_, Error>(Some(values())))?,
+        encode(&Err::<(), _>(error.indeterminate().before_any_effect()))?,
+        encode(&LockedRow { locked: true, row: Some(vec![]), changed: false })?,
+        encode(&[PlacementCheck::All, PlacementCheck::AllBut(misplaced), PlacementCheck::Unknown])?,
+        encode(&Digest { rows: 1, sum: 1 << 70 })?,
+        encode(&Drift { object: "o".into(), detail: "d".into(), readable: true })?,
+        encode(&FragmentStatistics { rows: 1, bytes: 2, modifications: 3 })?,
+        encode(&PreparedBranch { name: PreparedName::new("atoll_1")?, since })?,
+        encode(&[FinishOutcome::Now, FinishOutcome::Missing])?,
+        encode(&[Outcome::Completed(Ok(Timestamp(9))), Outcome::NotReceived, Outcome::Unknown])?,
     ])
 }
 
 /// Compares a sample of each message with its recorded encoding. Add samples but never change them, because nodes that
 /// are not yet upgraded depend on these encodings.
 #[test]
-fn what_was_once_said_is_said_in_the_same_way() -> Result<()> {
+fn message_encodings_are_stable() -> Result<()> {
     let options = BranchOptions { read_consistency: ReadConsistency::Site, ..BranchOptions::default() };
-    let mut said = vec![
-        written(&(Sender { version: FIRST, epoch: 300, run: 4 }, Opening { site: SiteId(3), options }))?,
-        written(&Command::BeginStatement)?,
-        written(&Command::Savepoint)?,
-        written(&Command::RollbackTo(1))?,
-        written(&Command::Cancel(2))?,
-        written(&Command::More(3, 4))?,
+    let mut encoded = vec![
+        encode(&(
+            SenderHeader { version: MIN_VERSION, epoch: 300, incarnation: 4 },
+            StreamHeader { site: SiteId(3), options },
+        ))?,
+        encode(&Command::BeginStatement)?,
+        encode(&Command::Savepoint)?,
+        encode(&Command::RollbackTo(1))?,
+        encode(&Command::Cancel(2))?,
+        encode(&Command::Credit(3, 4))?,
     ];
     for request in requests() {
-        said.push(written(&Command::Ask(300, request))?);
+        encoded.push(encode(&Command::Request(300, request))?);
     }
-    said.extend(answers()?);
-    said.push(written(&Runs::new(4, [1, 3]))?);
-    said.push(written(&Definition::new(&table(), 2))?);
+    encoded.extend(responses()?);
+    encoded.push(encode(&Incarnations::new(4, [1, 3]))?);
+    encoded.push(encode(&Definition::new(&table(), 2))?);
     let hex = |message: Vec<u8>| message.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let said: Vec<String> = said.into_iter().map(hex).collect();
-    assert_eq!(said.join("\n"), include_str!("samples.hex").trim_end());
+    let encoded: Vec<String> = encoded.into_iter().map(hex).collect();
+    assert_eq!(encoded.join("\n"), include_str!("samples.hex").trim_end());
     Ok(())
 }
 
@@ -224,20 +226,20 @@ fn table() -> Table {
 }
 
 #[test]
-fn definitions_are_understood_by_nodes_of_other_versions() -> Result<()> {
+fn definitions_are_compatible_across_versions() -> Result<()> {
     let table = table();
     // The encoding must match that of `Option<Table>`, which version 2 used.
-    assert_eq!(written(&Definition::None)?, written(&None::<Table>)?);
-    assert_eq!(written(&Definition::new(&table, 2))?, written(&Some(&table))?);
-    let said = written(&Definition::new(&table, 3))?;
-    let heard: Definition = read(&mut &said[..])?;
-    assert_eq!(heard.table().as_deref(), Some(&table));
+    assert_eq!(encode(&Definition::None)?, encode(&None::<Table>)?);
+    assert_eq!(encode(&Definition::new(&table, 2))?, encode(&Some(&table))?);
+    let encoded = encode(&Definition::new(&table, 3))?;
+    let decoded: Definition = read(&mut &encoded[..])?;
+    assert_eq!(decoded.table().as_deref(), Some(&table));
     // A field from a later version is ignored, and a field that an earlier version lacks gets its default.
-    let mut json = serde_json::to_value(&table).map_err(|e| damaged(&e))?;
+    let mut json = serde_json::to_value(&table).map_err(|e| malformed_message(&e))?;
     json["of_a_later_version"] = 1.into();
     let removed = json.as_object_mut().and_then(|fields| fields.remove("on_replica_down"));
     assert!(removed.is_some());
-    let heard: Definition = read(&mut &written(&(2_u8, json.to_string()))?[..])?;
-    assert_eq!(heard.table().as_deref(), Some(&table));
+    let decoded: Definition = read(&mut &encode(&(2_u8, json.to_string()))?[..])?;
+    assert_eq!(decoded.table().as_deref(), Some(&table));
     Ok(())
 }

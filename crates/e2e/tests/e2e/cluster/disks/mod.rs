@@ -5,9 +5,9 @@
 mod rounds;
 
 use super::TestResult;
-use atoll_e2e::asking::{becomes, connect, refused, rows, run};
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::Server;
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 
 /// One table for each kind of replication, with the options that make every acknowledged row visible to every read.
@@ -45,7 +45,7 @@ fn cluster_with_tables() -> Cluster {
 }
 
 /// Waits until all replicas are rebuilt and consistent.
-fn wait_until_whole(cluster: &Cluster) -> TestResult {
+fn wait_until_rebuilt(cluster: &Cluster) -> TestResult {
     cluster.eventually("all replicas are serving", |client| Ok(client.query(NOT_SERVING)?.scalar() == Some("0")))?;
     Ok(cluster.eventually("all replicas are consistent", |client| {
         Ok(client.query("VERIFY ALL")?.rows.iter().all(|row| row[3].as_deref() == Some("summary")))
@@ -67,7 +67,7 @@ fn expect_everywhere(cluster: &Cluster, count: &str, sum: &str) -> TestResult {
 }
 
 /// Waits until a node rejects clients with a message that contains `words`.
-fn rejects_clients(cluster: &Cluster, id: usize, words: &str) -> TestResult {
+fn wait_until_rejecting(cluster: &Cluster, id: usize, words: &str) -> TestResult {
     let began = std::time::Instant::now();
     loop {
         match cluster.node(id).connect() {
@@ -81,7 +81,7 @@ fn rejects_clients(cluster: &Cluster, id: usize, words: &str) -> TestResult {
 }
 
 #[test]
-fn replaced_disks_are_rebuilt_one_after_the_other() -> TestResult {
+fn replaced_disks_are_rebuilt_one_at_a_time() -> TestResult {
     let mut cluster = cluster_with_tables();
     // Node 1 founded the cluster and has no join address. After the loop, no original replica remains.
     for id in [3, 1, 2] {
@@ -89,7 +89,7 @@ fn replaced_disks_are_rebuilt_one_after_the_other() -> TestResult {
         cluster.replace_disk(id, None)?;
         cluster.restart(id)?;
         expect_everywhere(&cluster, "600", "600")?;
-        wait_until_whole(&cluster)?;
+        wait_until_rebuilt(&cluster)?;
     }
     let mut client = connect(&cluster);
     for (table, _) in TABLES {
@@ -112,21 +112,21 @@ fn empty_nodes_rejoin_after_a_long_absence() -> TestResult {
         cluster.replace_disk(id, None)?;
         std::thread::sleep(std::time::Duration::from_secs(7));
         cluster.restart(id)?;
-        wait_until_whole(&cluster)?;
+        wait_until_rebuilt(&cluster)?;
     }
     let mut client = connect(cluster.node(1));
     run(&mut client, "REMOVE NODE 4");
     cluster.kill(4);
     cluster.replace_disk(4, None)?;
     cluster.launch(4)?;
-    cluster.says(4, &["waiting for a cluster"])?;
+    cluster.wait_for_log_line(4, &["waiting for a cluster"])?;
     run(&mut client, &format!("ADD NODE '{}'", cluster.node(4).peers_address()));
     assert_eq!(rows(&mut connect(cluster.node(4)), "SELECT count(*) FROM t"), ["100"]);
     Ok(())
 }
 
 #[test]
-fn a_founder_restored_from_before_the_others_joined_rejoins() -> TestResult {
+fn founder_restored_from_single_node_backup_rejoins() -> TestResult {
     let mut cluster = Cluster::start(1);
     cluster.stop(1)?;
     let copy = cluster.copy_disk(1)?;
@@ -139,13 +139,13 @@ fn a_founder_restored_from_before_the_others_joined_rejoins() -> TestResult {
     cluster.kill(1);
     cluster.replace_disk(1, Some(&copy))?;
     cluster.restart(1)?;
-    wait_until_whole(&cluster)?;
+    wait_until_rebuilt(&cluster)?;
     assert_eq!(rows(&mut connect(cluster.node(1)), "SELECT count(*) FROM t"), ["100"]);
     Ok(())
 }
 
 #[test]
-fn a_copy_of_a_running_node_is_rejected() -> TestResult {
+fn rejects_clone_of_running_node() -> TestResult {
     let (mut cluster, mut other) = (cluster_with_tables(), Cluster::start(3));
     cluster.stop(3)?;
     let copy = cluster.copy_disk(3)?;
@@ -154,20 +154,20 @@ fn a_copy_of_a_running_node_is_rejected() -> TestResult {
     (1..=3).for_each(|id| other.kill(id));
     other.replace_disk(3, Some(&copy))?;
     other.launch(3)?;
-    assert!(!other.ended(3)?);
-    other.says(3, &["node 3 of this cluster is already running"])?;
+    assert!(!other.wait_for_exit(3)?);
+    other.wait_for_log_line(3, &["node 3 of this cluster is already running"])?;
     expect_everywhere(&cluster, "600", "600")?;
     assert!(!cluster.logs().contains("has lost data"), "{}", cluster.logs());
     Ok(())
 }
 
 #[test]
-fn a_restored_node_serves_no_old_rows() -> TestResult {
+fn restored_node_serves_no_stale_rows() -> TestResult {
     let mut cluster = cluster_with_tables();
     cluster.stop(3)?;
     let copy = cluster.copy_disk(3)?;
     cluster.restart(3)?;
-    wait_until_whole(&cluster)?;
+    wait_until_rebuilt(&cluster)?;
     let mut client = connect(cluster.node(1));
     for (table, _) in TABLES {
         run(&mut client, &format!("UPDATE {table} SET n = 2"));
@@ -177,13 +177,13 @@ fn a_restored_node_serves_no_old_rows() -> TestResult {
     cluster.replace_disk(3, Some(&copy))?;
     cluster.restart(3)?;
     expect_everywhere(&cluster, "500", "1000")?;
-    wait_until_whole(&cluster)?;
+    wait_until_rebuilt(&cluster)?;
     cluster.kill(1);
     expect_everywhere(&cluster, "500", "1000")
 }
 
 #[test]
-fn a_fragment_without_a_good_replica_fails_until_the_loss_is_accepted() -> TestResult {
+fn fragment_without_current_replica_fails_until_loss_is_accepted() -> TestResult {
     let mut cluster = Cluster::start(3);
     let mut client = connect(cluster.node(1));
     run(&mut client, "CREATE TABLE single (id int PRIMARY KEY, n int) TABLESPACE node3");
@@ -195,7 +195,7 @@ fn a_fragment_without_a_good_replica_fails_until_the_loss_is_accepted() -> TestR
     cluster.stop(3)?;
     let copy = cluster.copy_disk(3)?;
     cluster.restart(3)?;
-    wait_until_whole(&cluster)?;
+    wait_until_rebuilt(&cluster)?;
     let mut client = connect(cluster.node(1));
     insert(&mut client, "single", 11, 20);
     insert(&mut client, "pair", 1, 30);
@@ -220,20 +220,20 @@ fn a_fragment_without_a_good_replica_fails_until_the_loss_is_accepted() -> TestR
             "UPDATE single SET n = 2 WHERE id = 1",
             "MOVE FRAGMENT single_0 TO node2",
         ] {
-            let (state, message) = refused(&mut client, sql);
+            let (state, message) = expect_sql_error(&mut client, sql);
             assert_eq!((state.as_str(), message.contains("\"single_0\"")), ("XX001", true), "{sql}: {message}");
         }
-        assert_eq!(refused(&mut client, "SELECT count(*) FROM pair").0, "XX001");
+        assert_eq!(expect_sql_error(&mut client, "SELECT count(*) FROM pair").0, "XX001");
     }
     let mut client = connect(cluster.node(2));
     let lost = "SELECT table_name FROM atoll.replicas WHERE state = 'lost' ORDER BY 1";
     assert_eq!(rows(&mut client, lost), ["pair", "single", "tied"]);
     assert!(cluster.node(1).get("/metrics")?.1.contains("atoll_table_lost_fragments{table=\"single\"} 1"));
-    becomes(&mut client, "SELECT count(*) FROM atoll.site_states WHERE state = 'down'", &["0"]);
+    await_query_result(&mut client, "SELECT count(*) FROM atoll.site_states WHERE state = 'down'", &["0"]);
     let mut coordinator = connect(cluster.node(cluster.coordinator()?));
-    becomes(&mut coordinator, "SELECT count(*) FROM atoll.site_states WHERE state = 'down'", &["0"]);
+    await_query_result(&mut coordinator, "SELECT count(*) FROM atoll.site_states WHERE state = 'down'", &["0"]);
     assert_eq!(
-        refused(&mut client, "ACCEPT DATA LOSS FOR TABLE tied").0,
+        expect_sql_error(&mut client, "ACCEPT DATA LOSS FOR TABLE tied").0,
         "55000",
         "replicas have the same row count but different rows"
     );
@@ -245,27 +245,27 @@ fn a_fragment_without_a_good_replica_fails_until_the_loss_is_accepted() -> TestR
     assert_eq!(rows(&mut client, "SELECT count(*) FROM single"), ["10"], "the restored rows");
     assert_eq!(rows(&mut client, "SELECT count(*) FROM pair"), ["30"], "the rows of the replica with the most rows");
     insert(&mut client, "single", 11, 20);
-    wait_until_whole(&cluster)
+    wait_until_rebuilt(&cluster)
 }
 
 #[test]
-fn a_replica_of_every_kind_can_be_rebuilt() -> TestResult {
+fn every_replica_kind_can_be_rebuilt() -> TestResult {
     let cluster = cluster_with_tables();
     let mut client = connect(cluster.node(2));
     for (table, _) in TABLES {
         run(&mut client, &format!("REBUILD FRAGMENT {table}_1 AT node3"));
     }
     expect_everywhere(&cluster, "600", "600")?;
-    wait_until_whole(&cluster)
+    wait_until_rebuilt(&cluster)
 }
 
 #[test]
-fn a_stale_node_does_not_vote_while_the_node_with_its_commits_is_down() -> TestResult {
+fn stale_node_does_not_vote_while_node_with_its_commits_is_down() -> TestResult {
     let mut cluster = cluster_with_tables();
     cluster.stop(3)?;
     let copy = cluster.copy_disk(3)?;
     cluster.restart(3)?;
-    wait_until_whole(&cluster)?;
+    wait_until_rebuilt(&cluster)?;
     cluster.stop(2)?;
     cluster.eventually("a write without node 2", |c| c.query("UPDATE by_quorum SET n = 2").map(|_| true))?;
     cluster.kill(1);
@@ -274,10 +274,10 @@ fn a_stale_node_does_not_vote_while_the_node_with_its_commits_is_down() -> TestR
     cluster.launch(2)?;
     cluster.launch(3)?;
     for id in [2, 3] {
-        rejects_clients(&cluster, id, "the data directory of node 3 is empty or older")?;
+        wait_until_rejecting(&cluster, id, "the data directory of node 3 is empty or older")?;
     }
     cluster.restart(1)?;
-    wait_until_whole(&cluster)?;
+    wait_until_rebuilt(&cluster)?;
     for id in 1..=3 {
         assert_eq!(rows(&mut connect(cluster.node(id)), "SELECT sum(n) FROM by_quorum"), ["1200"]);
     }
@@ -285,7 +285,7 @@ fn a_stale_node_does_not_vote_while_the_node_with_its_commits_is_down() -> TestR
 }
 
 #[test]
-fn a_stale_majority_stops_when_a_node_that_knows_returns() -> TestResult {
+fn stale_majority_stops_when_up_to_date_node_returns() -> TestResult {
     let mut cluster = Cluster::start(3);
     let mut client = connect(&cluster);
     create(&mut client, "t", "replicas = 3, replication = 'quorum'");
@@ -305,38 +305,38 @@ fn a_stale_majority_stops_when_a_node_that_knows_returns() -> TestResult {
     cluster.eventually("a write without node 1", |c| c.query("UPDATE t SET n = 3").map(|_| true))?;
     cluster.launch(1)?;
     for id in 1..=3 {
-        rejects_clients(&cluster, id, "node 3 has run with an outdated data directory")?;
+        wait_until_rejecting(&cluster, id, "node 3 has run with an outdated data directory")?;
     }
-    assert!(!cluster.node(1).said().contains("runs transactions"), "{}", cluster.node(1).said());
+    assert!(!cluster.node(1).log_output().contains("runs transactions"), "{}", cluster.node(1).log_output());
 
     // The operator keeps the history of nodes 2 and 3.
     (1..=3).try_for_each(|id| cluster.stop(id))?;
     cluster.replace_disk(1, None)?;
     (2..=3).try_for_each(|id| cluster.launch(id))?;
-    cluster.says(2, &["runs transactions"])?;
+    cluster.wait_for_log_line(2, &["runs transactions"])?;
     cluster.restart(1)?;
-    wait_until_whole(&cluster)?;
-    becomes(&mut connect(cluster.node(1)), "SELECT sum(n) FROM t", &["30"]);
+    wait_until_rebuilt(&cluster)?;
+    await_query_result(&mut connect(cluster.node(1)), "SELECT sum(n) FROM t", &["30"]);
     Ok(())
 }
 
 #[test]
-fn a_founder_that_was_not_called_in_time_stops_serving() -> TestResult {
+fn founder_that_formed_second_cluster_stops_serving() -> TestResult {
     let mut cluster = Cluster::start(3);
     (1..=3).try_for_each(|id| cluster.stop(id))?;
     cluster.replace_disk(1, None)?;
     cluster.restart(1)?;
-    cluster.says(1, &["founded a cluster"])?;
-    cluster.set(2, vec![("ATOLL_JOIN", cluster.node(1).peers_address().to_string())]);
+    cluster.wait_for_log_line(1, &["founded a cluster"])?;
+    cluster.set_settings(2, vec![("ATOLL_JOIN", cluster.node(1).peers_address().to_string())]);
     cluster.launch(2)?;
-    rejects_clients(&cluster, 1, "another cluster has a node 1")?;
+    wait_until_rejecting(&cluster, 1, "another cluster has a node 1")?;
     cluster.launch(3)?;
     cluster.eventually("node 2 accepts connections", |_| cluster.node(2).connect().map(|_| true))?;
     Ok(())
 }
 
 #[test]
-fn a_whole_cluster_is_restored_from_copies_of_one_moment() -> TestResult {
+fn restores_whole_cluster_from_consistent_backups() -> TestResult {
     let mut cluster = cluster_with_tables();
     (1..=3).try_for_each(|id| cluster.stop(id))?;
     let copies = (1..=3).map(|id| cluster.copy_disk(id)).collect::<Result<Vec<_>, _>>()?;
@@ -346,11 +346,11 @@ fn a_whole_cluster_is_restored_from_copies_of_one_moment() -> TestResult {
 
     cluster.replace_disk(3, Some(&copies[1]))?;
     cluster.launch(3)?;
-    assert!(!cluster.ended(3)?);
-    cluster.says(3, &["the data directory belongs to node 2"])?;
+    assert!(!cluster.wait_for_exit(3)?);
+    cluster.wait_for_log_line(3, &["the data directory belongs to node 2"])?;
 
     (1..=3).try_for_each(|id| cluster.replace_disk(id, Some(&copies[id - 1])))?;
     (1..=3).try_for_each(|id| cluster.launch(id))?;
     expect_everywhere(&cluster, "600", "600")?;
-    wait_until_whole(&cluster)
+    wait_until_rebuilt(&cluster)
 }

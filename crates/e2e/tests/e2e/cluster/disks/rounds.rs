@@ -2,18 +2,18 @@
 //!
 //! `ATOLL_DISK_ROUNDS` sets the number of rounds. `ATOLL_CLUSTER_SEED` reproduces the random choices.
 
-use super::{TABLES, TestResult, create, wait_until_whole};
-use atoll_e2e::asking::connect;
+use super::{TABLES, TestResult, create, wait_until_rebuilt};
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::rng::Rng;
 use atoll_e2e::server::Server;
+use atoll_e2e::sql_helpers::connect;
 use atoll_e2e::wire::Client;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-fn setting(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
@@ -29,7 +29,7 @@ fn write_and_read(table: &str, nodes: &[SocketAddr], seed: u64, stop: &AtomicBoo
         if client.query(&format!("INSERT INTO {table} VALUES ({id}, 1)")).is_ok() {
             acknowledged.insert(id);
         }
-        if let Ok(missing) = missing(&mut client, table, &acknowledged)
+        if let Ok(missing) = missing_keys(&mut client, table, &acknowledged)
             && !missing.is_empty()
         {
             return Err(format!("{table} at {node} is missing rows {missing:?}"));
@@ -38,21 +38,25 @@ fn write_and_read(table: &str, nodes: &[SocketAddr], seed: u64, stop: &AtomicBoo
     Ok(acknowledged)
 }
 
-fn missing(client: &mut Client, table: &str, expected: &BTreeSet<u32>) -> Result<Vec<u32>, atoll_e2e::wire::Error> {
+fn missing_keys(
+    client: &mut Client,
+    table: &str,
+    expected: &BTreeSet<u32>,
+) -> Result<Vec<u32>, atoll_e2e::wire::Error> {
     let reply = client.query(&format!("SELECT id FROM {table}"))?;
     let found: BTreeSet<u32> = reply.rows.iter().filter_map(|row| row[0].as_ref()?.parse().ok()).collect();
     Ok(expected.difference(&found).copied().collect())
 }
 
-fn play(cluster: &mut Cluster, rng: &mut Rng) -> TestResult {
+fn run_rounds(cluster: &mut Cluster, rng: &mut Rng) -> TestResult {
     let mut copies = [None, None, None];
-    for round in 0..setting("ATOLL_DISK_ROUNDS").unwrap_or(4) {
+    for round in 0..env_number("ATOLL_DISK_ROUNDS").unwrap_or(4) {
         let id = 1 + rng.below(3);
         if copies[id - 1].is_none() || rng.chance(30) {
             cluster.kill(id);
             copies[id - 1] = Some(cluster.copy_disk(id)?);
             cluster.restart(id)?;
-            wait_until_whole(cluster)?;
+            wait_until_rebuilt(cluster)?;
         }
         if round % 2 == 1 {
             for (table, _) in TABLES {
@@ -66,32 +70,36 @@ fn play(cluster: &mut Cluster, rng: &mut Rng) -> TestResult {
         cluster.replace_disk(id, copy)?;
         std::thread::sleep(Duration::from_millis(rng.below(2000) as u64));
         cluster.restart(id)?;
-        wait_until_whole(cluster)?;
+        wait_until_rebuilt(cluster)?;
     }
     Ok(())
 }
 
 #[test]
 fn no_acknowledged_row_is_lost_or_missed() -> TestResult {
-    let seed = setting("ATOLL_CLUSTER_SEED").unwrap_or_else(Rng::fresh_seed);
+    let seed = env_number("ATOLL_CLUSTER_SEED").unwrap_or_else(Rng::fresh_seed);
     println!("ATOLL_CLUSTER_SEED={seed}");
     let mut cluster = Cluster::start(3);
     TABLES.iter().for_each(|(table, options)| create(&mut connect(&cluster), table, options));
     let nodes: Vec<SocketAddr> = (1..=3).map(|id| cluster.node(id).address()).collect();
     let (nodes, stop) = (&nodes, &AtomicBool::new(false));
-    let (played, written) = std::thread::scope(|scope| {
+    let (rounds_result, written) = std::thread::scope(|scope| {
         let clients = TABLES.map(|(table, _)| scope.spawn(move || write_and_read(table, nodes, seed, stop)));
-        let played = play(&mut cluster, &mut Rng::new(seed));
+        let rounds_result = run_rounds(&mut cluster, &mut Rng::new(seed));
         stop.store(true, Ordering::Relaxed);
-        (played, clients.map(|client| client.join().expect("client thread should not panic")))
+        (rounds_result, clients.map(|client| client.join().expect("client thread should not panic")))
     });
-    played?;
+    rounds_result?;
     for ((table, _), acknowledged) in TABLES.iter().zip(written) {
         let acknowledged = acknowledged.map_err(|error| format!("{error}\n{}", cluster.logs()))?;
         println!("{table}: {} rows acknowledged", acknowledged.len());
         assert!(!acknowledged.is_empty(), "{table}");
         for id in 1..=3 {
-            assert_eq!(missing(&mut connect(cluster.node(id)), table, &acknowledged)?, [0; 0], "{table} at node {id}");
+            assert_eq!(
+                missing_keys(&mut connect(cluster.node(id)), table, &acknowledged)?,
+                [0; 0],
+                "{table} at node {id}"
+            );
         }
     }
     Ok(())

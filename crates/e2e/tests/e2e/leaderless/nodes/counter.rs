@@ -3,10 +3,10 @@
 //!
 //! `ATOLL_LEADERLESS_INCREMENTS` sets the number of increments.
 
-use super::{Bed, NODES, variable};
-use crate::leaderless::THREE;
+use super::{NODES, SharedCluster, env_value};
+use crate::leaderless::THREE_REPLICAS;
 use atoll_e2e::bank::{is_interrupted, is_transient};
-use atoll_e2e::cluster::PATIENCE;
+use atoll_e2e::cluster::CLUSTER_TIMEOUT;
 use atoll_e2e::forwarder::Forwarder;
 use atoll_e2e::network::Network;
 use atoll_e2e::rng::Rng;
@@ -17,26 +17,26 @@ use std::time::{Duration, Instant};
 
 const CLIENTS: usize = 6;
 /// The percentage of responses that are dropped.
-const SWALLOWED: usize = 5;
+const DROPPED_RESPONSE_PERCENT: usize = 5;
 
 /// State shared by the clients.
-struct Shop<'a> {
-    bed: &'a Bed,
+struct CounterWorkload<'a> {
+    cluster: &'a SharedCluster,
     /// A forwarder in front of each node.
-    ways: [Forwarder; NODES.len()],
+    forwarders: [Forwarder; NODES.len()],
     /// The number of increments that may have started so far. The limit reserves some increments for each fault.
     allowed: AtomicUsize,
     begun: AtomicUsize,
     done: AtomicUsize,
     /// The number of attempts rejected as duplicates of an earlier, successful attempt.
     recognized: AtomicUsize,
-    is_closed: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
-impl Shop<'_> {
+impl CounterWorkload<'_> {
     fn connect(&self, at: usize) -> Result<Client, Error> {
-        let connect = || Client::connect(self.ways[at].address(), "atoll", "atoll");
-        let client = self.bed.cluster().node(NODES[at]).within(connect)??;
+        let connect = || Client::connect(self.forwarders[at].address(), "atoll", "atoll");
+        let client = self.cluster.cluster().node(NODES[at]).within(connect)??;
         // An attempt that times out may still take effect later.
         client.set_timeout(Duration::from_secs(2))?;
         Ok(client)
@@ -54,10 +54,10 @@ impl Shop<'_> {
     }
 
     /// Runs one client, which rotates through the nodes.
-    fn work(&self, first: usize) {
+    fn run_client(&self, first: usize) {
         let (mut sessions, mut request) = (NODES.map(|_| None), None);
         let may_begin = |begun| (begun < self.allowed.load(SeqCst)).then_some(begun + 1);
-        for at in (first..).map(|turn| turn % NODES.len()).take_while(|_| !self.is_closed.load(SeqCst)) {
+        for at in (first..).map(|turn| turn % NODES.len()).take_while(|_| !self.is_stopped.load(SeqCst)) {
             request = request.or_else(|| self.begun.fetch_update(SeqCst, SeqCst, may_begin).ok());
             let Some(number) = request else {
                 std::thread::sleep(Duration::from_millis(5));
@@ -75,10 +75,10 @@ impl Shop<'_> {
     }
 
     /// Allows `more` additional increments, injects a fault when half of them have completed, and waits for the rest.
-    fn during(&self, more: usize, happens: impl FnOnce()) {
+    fn run_with_fault(&self, more: usize, inject_fault: impl FnOnce()) {
         let before = self.allowed.fetch_add(more, SeqCst);
         self.await_done(before + more / 2);
-        happens();
+        inject_fault();
         self.await_done(before + more);
     }
 
@@ -89,64 +89,75 @@ impl Shop<'_> {
             if done > last {
                 (last, since) = (done, Instant::now());
             }
-            assert!(since.elapsed() < PATIENCE, "no progress after {done} increments");
+            assert!(since.elapsed() < CLUSTER_TIMEOUT, "no progress after {done} increments");
             std::thread::sleep(Duration::from_millis(2));
         }
     }
 }
 
 /// Drop guard that stops the clients even after a panic. Otherwise the thread scope would wait for them forever.
-struct Closing<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Closing<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, SeqCst);
     }
 }
 
 #[test]
-fn is_exact() {
-    let Some(bed) = Bed::apart() else { return };
-    let total: usize = variable("ATOLL_LEADERLESS_INCREMENTS").unwrap_or(2000);
-    bed.run(1, &format!("CREATE TABLE hits (id int PRIMARY KEY, n counter) WITH ({THREE}, conflict = 'crdt')"));
+fn counter_is_exact_despite_retries_and_partitions() {
+    let Some(bed) = SharedCluster::start_partitionable() else { return };
+    let total: usize = env_value("ATOLL_LEADERLESS_INCREMENTS").unwrap_or(2000);
+    bed.run(
+        1,
+        &format!("CREATE TABLE hits (id int PRIMARY KEY, n counter) WITH ({THREE_REPLICAS}, conflict = 'crdt')"),
+    );
     bed.run(1, "INSERT INTO hits VALUES (1, 0)");
-    bed.settle("hits");
-    let ways = NODES.map(|id| {
+    bed.await_convergence("hits");
+    let forwarders = NODES.map(|id| {
         let cluster = bed.cluster();
         let node = cluster.node(id);
-        let way = node.within(|| Forwarder::to(node.address())).flatten().expect("forwarder should bind a port");
-        way.swallow("UPDATE 1", SWALLOWED, Rng::new(id as u64));
-        way
+        let forwarder = node.within(|| Forwarder::to(node.address())).flatten().expect("forwarder should bind a port");
+        forwarder.drop_responses("UPDATE 1", DROPPED_RESPONSE_PERCENT, Rng::new(id as u64));
+        forwarder
     });
     let [allowed, begun, done, recognized] = Default::default();
-    let shop = &Shop { bed: &bed, ways, allowed, begun, done, recognized, is_closed: AtomicBool::new(false) };
+    let workload = &CounterWorkload {
+        cluster: &bed,
+        forwarders,
+        allowed,
+        begun,
+        done,
+        recognized,
+        is_stopped: AtomicBool::new(false),
+    };
 
     let began = Instant::now();
     std::thread::scope(|scope| {
-        let _closing = Closing(&shop.is_closed);
+        let _stop_guard = StopOnDrop(&workload.is_stopped);
         for first in 0..CLIENTS {
-            scope.spawn(move || shop.work(first));
+            scope.spawn(move || workload.run_client(first));
         }
         let part = total / 5;
         for is_coordinator in [false, true] {
             let coordinator = bed.cluster().coordinator().expect("cluster should have a coordinator");
             let id = if is_coordinator { coordinator } else { coordinator % NODES.len() + 1 };
-            shop.during(part, || bed.cut_off(id));
-            bed.await_island(id);
-            shop.during(part, || bed.ways(id, Network::heal));
+            workload.run_with_fault(part, || bed.cut_off(id));
+            bed.await_minority_mode(id);
+            workload.run_with_fault(part, || bed.for_each_link(id, Network::heal));
             bed.await_all();
         }
-        shop.during(total - 4 * part, || ());
+        workload.run_with_fault(total - 4 * part, || ());
     });
 
-    let (swallowed, recognized) =
-        (shop.ways.iter().map(Forwarder::swallowed).sum::<usize>(), shop.recognized.load(SeqCst));
+    let (dropped, recognized) =
+        (workload.forwarders.iter().map(Forwarder::dropped_responses).sum::<usize>(), workload.recognized.load(SeqCst));
     println!(
-        "{total} increments in {:.1?}: {swallowed} responses dropped, {recognized} duplicates detected",
+        "{total} increments in {:.1?}: {dropped} responses dropped, {recognized} duplicates detected",
         began.elapsed()
     );
-    assert!(swallowed * 100 > total * SWALLOWED / 2, "too few responses were dropped");
+    assert!(dropped * 100 > total * DROPPED_RESPONSE_PERCENT / 2, "too few responses were dropped");
     assert!(recognized > 0, "no replica detected a duplicate request");
-    bed.shows(&NODES, "SELECT n FROM hits", &[total.to_string()]);
-    bed.ends_with("hits", "SELECT n FROM hits", &[total.to_string()]);
+    bed.await_rows(&NODES, "SELECT n FROM hits", &[total.to_string()]);
+    bed.assert_converges_to("hits", "SELECT n FROM hits", &[total.to_string()]);
 }

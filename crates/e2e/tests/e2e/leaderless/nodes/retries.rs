@@ -1,10 +1,10 @@
 //! Tests that a request takes effect once even if its fragment is split, moved or merged before the retry, and that
 //! undoing a duplicate does not resurrect a deleted row.
 
-use super::{Bed, NODES};
-use crate::leaderless::THREE;
-use atoll_e2e::asking::run;
+use super::{NODES, SharedCluster};
+use crate::leaderless::THREE_REPLICAS;
 use atoll_e2e::cluster::Cluster;
+use atoll_e2e::sql_helpers::run;
 
 const COUNTERS: usize = 30;
 
@@ -14,39 +14,43 @@ fn increment(round: usize, id: usize) -> String {
 
 #[test]
 fn request_ids_follow_their_rows() {
-    let bed = Bed::of(Cluster::start(NODES.len()));
+    let cluster = SharedCluster::new(Cluster::start(NODES.len()));
     let options = "fragments = 2, replicas = 1, sites = 'main, node2', replication = 'leaderless', conflict = 'crdt'";
-    bed.run(1, &format!("CREATE TABLE sums (id int PRIMARY KEY, n counter) PARTITION BY HASH (id) WITH ({options})"));
-    bed.run(1, &format!("INSERT INTO sums SELECT g, 0 FROM generate_series(1, {COUNTERS}) g"));
+    cluster
+        .run(1, &format!("CREATE TABLE sums (id int PRIMARY KEY, n counter) PARTITION BY HASH (id) WITH ({options})"));
+    cluster.run(1, &format!("INSERT INTO sums SELECT g, 0 FROM generate_series(1, {COUNTERS}) g"));
     // Each change moves rows to a site that did not execute their requests.
     let changes = ["SPLIT FRAGMENT sums_0", "MOVE FRAGMENT sums_2 TO node3", "MERGE FRAGMENTS sums_0, sums_2"];
     for (round, change) in changes.into_iter().enumerate() {
         for id in 1..=COUNTERS {
-            bed.run(1, &increment(round, id));
+            cluster.run(1, &increment(round, id));
         }
-        bed.run(3, change);
+        cluster.run(3, change);
         for id in 1..=COUNTERS {
             for earlier in 0..=round {
-                assert_eq!(bed.refused(2, &increment(earlier, id)), "23505", "counter {id} after {change}");
+                assert_eq!(cluster.error_sqlstate(2, &increment(earlier, id)), "23505", "counter {id} after {change}");
             }
         }
     }
-    bed.ends_with("sums", "SELECT count(*), min(n), max(n) FROM sums", &[format!("{COUNTERS},3,3")]);
+    cluster.assert_converges_to("sums", "SELECT count(*), min(n), max(n) FROM sums", &[format!("{COUNTERS},3,3")]);
 }
 
 #[test]
-fn undoing_a_duplicate_brings_no_deleted_row_back() {
-    let bed = Bed::of(Cluster::start(NODES.len()));
-    bed.run(1, &format!("CREATE TABLE hits (id int PRIMARY KEY, n counter) WITH ({THREE}, conflict = 'crdt')"));
-    bed.run(1, "INSERT INTO hits VALUES (1, 5), (2, 5)");
-    bed.settle("hits");
+fn undoing_duplicate_does_not_resurrect_deleted_row() {
+    let cluster = SharedCluster::new(Cluster::start(NODES.len()));
+    cluster.run(
+        1,
+        &format!("CREATE TABLE hits (id int PRIMARY KEY, n counter) WITH ({THREE_REPLICAS}, conflict = 'crdt')"),
+    );
+    cluster.run(1, "INSERT INTO hits VALUES (1, 5), (2, 5)");
+    cluster.await_convergence("hits");
     // Both nodes write before either commits, so neither can detect the duplicate request.
-    let [mut original, mut duplicate] = [1, 2].map(|id| bed.done(id, "SET atoll.request_id = 'once'").0);
+    let [mut original, mut duplicate] = [1, 2].map(|id| cluster.run_once(id, "SET atoll.request_id = 'once'").0);
     run(&mut original, "BEGIN; UPDATE hits SET n = n + 1; DELETE FROM hits WHERE id = 1");
     run(&mut duplicate, "BEGIN; UPDATE hits SET n = n + 1");
     run(&mut original, "COMMIT");
     run(&mut duplicate, "COMMIT");
-    bed.ends_with("hits", "SELECT id, n FROM hits", &["2,6"]);
-    bed.run(2, "INSERT INTO hits VALUES (1, 3)");
-    bed.ends_with("hits", "SELECT id, n FROM hits ORDER BY id", &["1,3", "2,6"]);
+    cluster.assert_converges_to("hits", "SELECT id, n FROM hits", &["2,6"]);
+    cluster.run(2, "INSERT INTO hits VALUES (1, 3)");
+    cluster.assert_converges_to("hits", "SELECT id, n FROM hits ORDER BY id", &["1,3", "2,6"]);
 }

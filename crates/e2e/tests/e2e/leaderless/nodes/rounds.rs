@@ -4,9 +4,9 @@
 //! `ATOLL_LEADERLESS_ROUNDS` sets the number of rounds. By default each fault occurs once. `ATOLL_LEADERLESS_SEED`
 //! reproduces the random choices, but not the timing.
 
-use super::workers::{Adder, Drafter, HOT, Marker, Overwriter, Post, Postman};
-use super::{Bed, NODES, variable};
-use crate::leaderless::{NOTHING, THREE, tombstones};
+use super::workers::{Adder, HOT_ROWS, HandoffClient, HandoffLedger, Overwriter, QuorumChecker, SiblingWriter};
+use super::{NODES, SharedCluster, env_value};
+use crate::leaderless::{NO_ROWS, THREE_REPLICAS, tombstones_sql};
 use atoll_e2e::network::Network;
 use atoll_e2e::rng::Rng;
 use atoll_e2e::workload::{Load, Worker};
@@ -15,21 +15,22 @@ use std::time::{Duration, Instant};
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    Cut,
+    IsolateOne,
     /// Every node is partitioned from both other nodes.
-    Shatter,
+    IsolateAll,
     Kill,
-    Stop,
+    Pause,
 }
 
-const FAULTS: [Fault; 4] = [Fault::Cut, Fault::Shatter, Fault::Kill, Fault::Stop];
+const FAULTS: [Fault; 4] = [Fault::IsolateOne, Fault::IsolateAll, Fault::Kill, Fault::Pause];
 const TABLES: [&str; 5] = ["sums", "registers", "drafts", "marks", "letters"];
 
-fn set_up(bed: &Bed, rng: &mut Rng) {
+fn set_up(cluster: &SharedCluster, rng: &mut Rng) {
     let mut create = |table: &str, columns: &str, more: &str| {
-        let options = format!("{THREE}, replicas = 3, topology = '{}', {more}", rng.pick(&["mesh", "ring", "star"]));
+        let options =
+            format!("{THREE_REPLICAS}, replicas = 3, topology = '{}', {more}", rng.pick(&["mesh", "ring", "star"]));
         println!("{table}: {options}");
-        bed.run(
+        cluster.run(
             1,
             &format!("CREATE TABLE {table} (id bigint PRIMARY KEY, {columns}) PARTITION BY HASH (id) WITH ({options})"),
         );
@@ -39,40 +40,43 @@ fn set_up(bed: &Bed, rng: &mut Rng) {
     create("drafts", "value bigint", "fragments = 1, conflict = 'vector'");
     create("marks", "n bigint DEFAULT 0", "fragments = 2, write_quorum = 2, read_quorum = 2");
     create("letters", "kind int", "fragments = 3");
-    bed.run(1, "CREATE INDEX ON letters (kind)");
-    for (table, first, last) in [("sums", 0, HOT - 1), ("registers", 0, HOT - 1), ("drafts", 0, 0), ("marks", 1, 3)] {
-        bed.run(1, &format!("INSERT INTO {table} (id) SELECT generate_series({first}, {last})"));
-        bed.settle(table);
+    cluster.run(1, "CREATE INDEX ON letters (kind)");
+    for (table, first, last) in
+        [("sums", 0, HOT_ROWS - 1), ("registers", 0, HOT_ROWS - 1), ("drafts", 0, 0), ("marks", 1, 3)]
+    {
+        cluster.run(1, &format!("INSERT INTO {table} (id) SELECT generate_series({first}, {last})"));
+        cluster.await_convergence(table);
     }
 }
 
 /// Injects one fault and then repairs it. If `is_brief` is true, the fault ends while the cluster is still reacting to
 /// it.
-fn round(bed: &Bed, fault: Fault, is_brief: bool, rng: &mut Rng) {
+fn run_round(cluster: &SharedCluster, fault: Fault, is_brief: bool, rng: &mut Rng) {
     let id = *rng.pick(&NODES);
     let others = NODES.into_iter().filter(|other| *other != id).collect::<Vec<_>>();
     // Long enough for a node to enter minority mode, or for the others to continue without it.
-    let enough = if matches!(fault, Fault::Cut | Fault::Shatter) { 5000 } else { 2000 };
-    let lasts = Duration::from_millis(if is_brief { rng.bits() % enough } else { enough + rng.bits() % 1000 });
-    println!("{fault:?} of node {id} for {lasts:?}");
-    let ways = |does: fn(&Network, usize, usize) -> std::io::Result<()>| {
-        bed.ways(id, does);
-        if matches!(fault, Fault::Shatter) {
+    let reaction_ms = if matches!(fault, Fault::IsolateOne | Fault::IsolateAll) { 5000 } else { 2000 };
+    let duration =
+        Duration::from_millis(if is_brief { rng.bits() % reaction_ms } else { reaction_ms + rng.bits() % 1000 });
+    println!("{fault:?} of node {id} for {duration:?}");
+    let for_each_link = |action: fn(&Network, usize, usize) -> std::io::Result<()>| {
+        cluster.for_each_link(id, action);
+        if matches!(fault, Fault::IsolateAll) {
             for (from, to) in [(others[0], others[1]), (others[1], others[0])] {
-                does(bed.cluster().network(), from, to).expect("should reconfigure the link");
+                action(cluster.cluster().network(), from, to).expect("should reconfigure the link");
             }
         }
     };
     match fault {
-        Fault::Cut | Fault::Shatter => ways(Network::cut),
-        Fault::Kill => bed.kill(id),
-        Fault::Stop => bed.signal(id, "-STOP"),
+        Fault::IsolateOne | Fault::IsolateAll => for_each_link(Network::cut),
+        Fault::Kill => cluster.kill(id),
+        Fault::Pause => cluster.signal(id, "-STOP"),
     }
-    std::thread::sleep(lasts);
+    std::thread::sleep(duration);
     match fault {
-        Fault::Cut | Fault::Shatter => ways(Network::heal),
-        Fault::Kill => bed.cluster_mut().launch(id).expect("node should start"),
-        Fault::Stop => bed.signal(id, "-CONT"),
+        Fault::IsolateOne | Fault::IsolateAll => for_each_link(Network::heal),
+        Fault::Kill => cluster.cluster_mut().launch(id).expect("node should start"),
+        Fault::Pause => cluster.signal(id, "-CONT"),
     }
 }
 
@@ -81,55 +85,60 @@ fn as_workers<T: Worker>(all: &mut [T]) -> impl Iterator<Item = &mut dyn Worker>
 }
 
 #[test]
-fn nothing_is_lost_in_silence() {
-    let Some(bed) = Bed::apart() else { return };
-    let seed = variable("ATOLL_LEADERLESS_SEED").unwrap_or_else(Rng::fresh_seed);
-    let (count, mut rng) = (variable("ATOLL_LEADERLESS_ROUNDS").unwrap_or(FAULTS.len()), Rng::new(seed));
+fn no_write_is_silently_lost() {
+    let Some(cluster) = SharedCluster::start_partitionable() else { return };
+    let seed = env_value("ATOLL_LEADERLESS_SEED").unwrap_or_else(Rng::fresh_seed);
+    let (count, mut rng) = (env_value("ATOLL_LEADERLESS_ROUNDS").unwrap_or(FAULTS.len()), Rng::new(seed));
     println!("ATOLL_LEADERLESS_SEED={seed}");
-    set_up(&bed, &mut rng);
+    set_up(&cluster, &mut rng);
 
-    let (marks, post) = (Default::default(), Mutex::new(Post::default()));
+    let (marks, ledger) = (Default::default(), Mutex::new(HandoffLedger::default()));
     let mut adders = NODES.map(Adder::new);
     let mut overwriters = NODES.map(|_| Overwriter::new(Rng::new(rng.bits())));
-    let mut drafters = NODES.map(|_| Drafter::default());
-    let mut markers = NODES.map(|id| Marker::new(id, &marks));
-    let mut postmen = NODES.map(|_| Postman(&post));
-    let workers = (as_workers(&mut adders).chain(as_workers(&mut overwriters)).chain(as_workers(&mut drafters)))
-        .chain(as_workers(&mut markers))
-        .chain(as_workers(&mut postmen));
-    let mut wrong = Load::during(workers.collect(), &|at| bed.connect(NODES[at % NODES.len()]), |load| {
-        let mut deck = vec![];
+    let mut sibling_writers = NODES.map(|_| SiblingWriter::default());
+    let mut quorum_checkers = NODES.map(|id| QuorumChecker::new(id, &marks));
+    let mut handoff_clients = NODES.map(|_| HandoffClient(&ledger));
+    let workers = (as_workers(&mut adders).chain(as_workers(&mut overwriters)).chain(as_workers(&mut sibling_writers)))
+        .chain(as_workers(&mut quorum_checkers))
+        .chain(as_workers(&mut handoff_clients));
+    let mut violations = Load::run_during(workers.collect(), &|at| cluster.connect(NODES[at % NODES.len()]), |load| {
+        let mut remaining_faults = vec![];
         for n in 0..count {
-            if deck.is_empty() {
-                deck = FAULTS.to_vec();
+            if remaining_faults.is_empty() {
+                remaining_faults = FAULTS.to_vec();
             }
-            let fault = deck.swap_remove(rng.below(deck.len()));
-            round(&bed, fault, n >= FAULTS.len() && rng.chance(40), &mut rng);
+            let fault = remaining_faults.swap_remove(rng.below(remaining_faults.len()));
+            run_round(&cluster, fault, n >= FAULTS.len() && rng.chance(40), &mut rng);
             let healed = Instant::now();
-            load.goes_on();
+            load.wait_for_progress();
             println!("  all clients resumed after {:.1?}", healed.elapsed());
         }
     });
 
-    bed.await_all();
+    cluster.await_all();
     for table in TABLES {
-        bed.settle(table);
+        cluster.await_convergence(table);
         let all = format!("SELECT * FROM {table} ORDER BY id");
-        bed.ends_with(table, &all, &bed.run(1, &all));
-        bed.shows(&[1], &tombstones(table), &NOTHING);
+        cluster.assert_converges_to(table, &all, &cluster.run(1, &all));
+        cluster.await_rows(&[1], &tombstones_sql(table), &NO_ROWS);
     }
     let clocks = "SELECT fragment FROM atoll.leaderless_copies GROUP BY 1 HAVING count(DISTINCT clock::text) > 1";
-    bed.shows(&[1], clocks, &NOTHING);
+    cluster.await_rows(&[1], clocks, &NO_ROWS);
     for kind in 0..100 {
         let [indexed, scanned] =
-            ["kind", "kind + 0"].map(|of| format!("SELECT count(*) FROM letters WHERE {of} = {kind}"));
+            ["kind", "kind + 0"].map(|expression| format!("SELECT count(*) FROM letters WHERE {expression} = {kind}"));
         let differs = format!("SELECT 1 WHERE ({indexed}) <> ({scanned})");
-        assert_eq!(bed.run(NODES[kind % NODES.len()], &differs), NOTHING, "index and scan differ for kind {kind}");
+        assert_eq!(cluster.run(NODES[kind % NODES.len()], &differs), NO_ROWS, "index and scan differ for kind {kind}");
     }
-    wrong.extend(Adder::audit(&bed, &adders));
-    wrong.extend(Overwriter::audit(&bed, &overwriters));
-    wrong.extend(Drafter::audit(&drafters));
-    wrong.extend(markers.into_iter().flat_map(|marker| marker.stale));
-    wrong.extend(post.into_inner().expect("mutex should not be poisoned").audit(&bed));
-    assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong[..wrong.len().min(30)].join("\n"));
+    violations.extend(Adder::audit(&cluster, &adders));
+    violations.extend(Overwriter::audit(&cluster, &overwriters));
+    violations.extend(SiblingWriter::audit(&sibling_writers));
+    violations.extend(quorum_checkers.into_iter().flat_map(|checker| checker.stale_reads));
+    violations.extend(ledger.into_inner().expect("mutex should not be poisoned").audit(&cluster));
+    assert!(
+        violations.is_empty(),
+        "{} violations:\n{}",
+        violations.len(),
+        violations[..violations.len().min(30)].join("\n")
+    );
 }

@@ -3,23 +3,23 @@
 //! Each kind of client has its own table. Its audit runs after all replicas have caught up and returns one line per
 //! violation.
 
-use super::{Bed, NODES, lines};
+use super::{NODES, SharedCluster, lines};
 use atoll_e2e::rng::Rng;
 use atoll_e2e::wire::{Client, Error};
-use atoll_e2e::workload::{Worker, is_unknown};
+use atoll_e2e::workload::{Worker, is_outcome_unknown};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 /// The number of rows on which clients contend.
-pub const HOT: usize = 3;
+pub const HOT_ROWS: usize = 3;
 
-fn numbers(bed: &Bed, sql: &str) -> Vec<u64> {
-    bed.run(1, sql).iter().map(|text| text.parse().unwrap_or_else(|e| panic!("{sql}: {text}: {e}"))).collect()
+fn query_numbers(cluster: &SharedCluster, sql: &str) -> Vec<u64> {
+    cluster.run(1, sql).iter().map(|text| text.parse().unwrap_or_else(|e| panic!("{sql}: {text}: {e}"))).collect()
 }
 
 /// Returns a number that is unique within this process.
-fn unique() -> u64 {
+fn next_unique() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
@@ -29,8 +29,8 @@ fn unique() -> u64 {
 #[derive(Default)]
 pub struct Adder {
     turn: usize,
-    acknowledged: [u64; HOT],
-    unknown: [u64; HOT],
+    acknowledged: [u64; HOT_ROWS],
+    unknown: [u64; HOT_ROWS],
 }
 
 impl Adder {
@@ -38,26 +38,26 @@ impl Adder {
         Adder { turn, ..Adder::default() }
     }
 
-    pub fn audit(bed: &Bed, all: &[Adder]) -> Vec<String> {
-        let sums = numbers(bed, &format!("SELECT n FROM sums WHERE id < {HOT} ORDER BY id"));
-        assert_eq!(sums.len(), HOT);
-        let judge = |(id, sum): (usize, u64)| {
-            let least: u64 = all.iter().map(|adder| adder.acknowledged[id]).sum();
-            let most = least + all.iter().map(|adder| adder.unknown[id]).sum::<u64>();
-            (!(least..=most).contains(&sum)).then(|| format!("counter {id} is {sum}, expected {least} to {most}"))
+    pub fn audit(cluster: &SharedCluster, all: &[Adder]) -> Vec<String> {
+        let sums = query_numbers(cluster, &format!("SELECT n FROM sums WHERE id < {HOT_ROWS} ORDER BY id"));
+        assert_eq!(sums.len(), HOT_ROWS);
+        let check = |(id, sum): (usize, u64)| {
+            let min: u64 = all.iter().map(|adder| adder.acknowledged[id]).sum();
+            let max = min + all.iter().map(|adder| adder.unknown[id]).sum::<u64>();
+            (!(min..=max).contains(&sum)).then(|| format!("counter {id} is {sum}, expected {min} to {max}"))
         };
-        sums.into_iter().enumerate().filter_map(judge).collect()
+        sums.into_iter().enumerate().filter_map(check).collect()
     }
 }
 
 impl Worker for Adder {
     fn step(&mut self, client: &mut Client) -> Result<(), Error> {
         self.turn += 1;
-        let id = self.turn % HOT;
+        let id = self.turn % HOT_ROWS;
         let outcome = client.query(&format!("UPDATE sums SET n = n + 1 WHERE id = {id}"));
         match &outcome {
             Ok(_) => self.acknowledged[id] += 1,
-            Err(error) => self.unknown[id] += u64::from(is_unknown(error)),
+            Err(error) => self.unknown[id] += u64::from(is_outcome_unknown(error)),
         }
         outcome.map(drop)
     }
@@ -77,27 +77,29 @@ impl Overwriter {
         Overwriter { rng, acknowledged: vec![], replaced: BTreeMap::new() }
     }
 
-    pub fn audit(bed: &Bed, all: &[Overwriter]) -> Vec<String> {
+    pub fn audit(cluster: &SharedCluster, all: &[Overwriter]) -> Vec<String> {
         let replaced: BTreeMap<u64, u64> = all.iter().flat_map(|writer| writer.replaced.clone()).collect();
-        let shown = numbers(bed, "SELECT value FROM registers");
-        let lost = numbers(bed, "SELECT lost ->> 'value' FROM atoll.lost_updates WHERE table_name = 'registers'");
+        let visible = query_numbers(cluster, "SELECT value FROM registers");
+        let lost =
+            query_numbers(cluster, "SELECT lost ->> 'value' FROM atoll.lost_updates WHERE table_name = 'registers'");
         println!("of {} values, {} are listed as lost", replaced.len(), lost.len());
-        let (mut wrong, mut known) = (vec![], BTreeSet::new());
-        for value in shown.iter().chain(&lost) {
+        let (mut violations, mut accounted_for) = (vec![], BTreeSet::new());
+        for value in visible.iter().chain(&lost) {
             if !replaced.contains_key(value) {
-                wrong.push(format!("{value} is visible or listed as lost, but was never committed"));
+                violations.push(format!("{value} is visible or listed as lost, but was never committed"));
             }
-            if !known.insert(*value) {
-                wrong.push(format!("{value} is listed as lost twice, or is both lost and visible"));
+            if !accounted_for.insert(*value) {
+                violations.push(format!("{value} is listed as lost twice, or is both lost and visible"));
             }
         }
-        known.extend(replaced.values());
-        let vanished = all.iter().flat_map(|writer| &writer.acknowledged).filter(|value| !known.contains(value));
-        wrong.extend(vanished.map(|value| format!("{value} was acknowledged but silently lost")));
-        let overwritten = shown.iter().filter(|value| all.iter().any(|writer| writer.has_overwritten(**value)));
-        wrong
+        accounted_for.extend(replaced.values());
+        let vanished =
+            all.iter().flat_map(|writer| &writer.acknowledged).filter(|value| !accounted_for.contains(value));
+        violations.extend(vanished.map(|value| format!("{value} was acknowledged but silently lost")));
+        let overwritten = visible.iter().filter(|value| all.iter().any(|writer| writer.has_overwritten(**value)));
+        violations
             .extend(overwritten.map(|value| format!("{value} is visible although an acknowledged write overwrote it")));
-        wrong
+        violations
     }
 
     fn has_overwritten(&self, value: u64) -> bool {
@@ -107,12 +109,12 @@ impl Overwriter {
 
 impl Worker for Overwriter {
     fn step(&mut self, client: &mut Client) -> Result<(), Error> {
-        let (id, value) = (self.rng.below(HOT), unique());
+        let (id, value) = (self.rng.below(HOT_ROWS), next_unique());
         let update = format!("UPDATE registers SET previous = value, value = {value} WHERE id = {id}");
         let seen = client.query(&format!("BEGIN; {update} RETURNING previous"))?;
         let seen = seen.scalar().and_then(|text| text.parse().ok()).expect("row should exist");
         let outcome = client.query("COMMIT");
-        if outcome.as_ref().err().is_none_or(is_unknown) {
+        if outcome.as_ref().err().is_none_or(is_outcome_unknown) {
             self.replaced.insert(value, seen);
         }
         outcome.map(|_| self.acknowledged.push(value))
@@ -122,49 +124,50 @@ impl Worker for Overwriter {
 /// Rewrites the single row of `drafts (id, value)` under `vector`. The row must never have more versions than there are
 /// writing replicas.
 #[derive(Default)]
-pub struct Drafter {
-    most_siblings: usize,
+pub struct SiblingWriter {
+    max_siblings: usize,
 }
 
-impl Drafter {
-    pub fn audit(all: &[Drafter]) -> Option<String> {
-        let most = all.iter().map(|drafter| drafter.most_siblings).max()?;
-        (most >= NODES.len()).then(|| format!("a row had {most} siblings"))
+impl SiblingWriter {
+    pub fn audit(all: &[SiblingWriter]) -> Option<String> {
+        let max = all.iter().map(|writer| writer.max_siblings).max()?;
+        (max >= NODES.len()).then(|| format!("a row had {max} siblings"))
     }
 }
 
-impl Worker for Drafter {
+impl Worker for SiblingWriter {
     fn step(&mut self, client: &mut Client) -> Result<(), Error> {
         let siblings = client.query("SELECT coalesce(jsonb_array_length(atoll_siblings), 0) FROM drafts")?;
         let siblings = siblings.scalar().and_then(|text| text.parse().ok()).expect("row should exist");
-        self.most_siblings = self.most_siblings.max(siblings);
-        client.query(&format!("UPDATE drafts SET value = {}", unique())).map(drop)
+        self.max_siblings = self.max_siblings.max(siblings);
+        client.query(&format!("UPDATE drafts SET value = {}", next_unique())).map(drop)
     }
 }
 
 /// Increases its node's row in `marks (id, n)` and reads all rows. The table's quorums overlap, so a read must reflect
 /// every write acknowledged before the read began.
-pub struct Marker<'a> {
+pub struct QuorumChecker<'a> {
     node: usize,
     acknowledged: &'a [AtomicU64; NODES.len()],
-    pub stale: Vec<String>,
+    pub stale_reads: Vec<String>,
 }
 
-impl<'a> Marker<'a> {
+impl<'a> QuorumChecker<'a> {
     pub fn new(node: usize, acknowledged: &'a [AtomicU64; NODES.len()]) -> Self {
-        Marker { node, acknowledged, stale: vec![] }
+        QuorumChecker { node, acknowledged, stale_reads: vec![] }
     }
 }
 
-impl Worker for Marker<'_> {
+impl Worker for QuorumChecker<'_> {
     fn step(&mut self, client: &mut Client) -> Result<(), Error> {
-        let least = self.acknowledged.each_ref().map(|mark| mark.load(Ordering::SeqCst));
+        let min = self.acknowledged.each_ref().map(|mark| mark.load(Ordering::SeqCst));
         let read = lines(&client.query("SELECT n FROM marks ORDER BY id")?);
-        let is_fresh = |(read, least): (&String, u64)| read.parse().is_ok_and(|read: u64| read >= least);
-        if read.len() != least.len() || !read.iter().zip(least).all(is_fresh) {
-            self.stale.push(format!("node {} read stale values {read:?} after {least:?} were acknowledged", self.node));
+        let is_fresh = |(read, min): (&String, u64)| read.parse().is_ok_and(|read: u64| read >= min);
+        if read.len() != min.len() || !read.iter().zip(min).all(is_fresh) {
+            self.stale_reads
+                .push(format!("node {} read stale values {read:?} after {min:?} were acknowledged", self.node));
         }
-        let mark = unique();
+        let mark = next_unique();
         client.query(&format!("UPDATE marks SET n = {mark} WHERE id = {}", self.node))?;
         self.acknowledged[self.node - 1].store(mark, Ordering::SeqCst);
         Ok(())
@@ -175,58 +178,61 @@ impl Worker for Marker<'_> {
 /// inserting session's clock, so that client must find it. Deleted rows must stay deleted, and all other rows must
 /// remain.
 #[derive(Default)]
-pub struct Post {
+pub struct HandoffLedger {
     /// Rows awaiting deletion, each with the clock of the session that inserted it.
-    sent: VecDeque<(u64, String)>,
+    pending: VecDeque<(u64, String)>,
     present: BTreeSet<u64>,
     unknown: BTreeSet<u64>,
     missed: Vec<String>,
 }
 
-impl Post {
-    pub fn audit(&self, bed: &Bed) -> Vec<String> {
-        let found: BTreeSet<u64> = numbers(bed, "SELECT id FROM letters").into_iter().collect();
+impl HandoffLedger {
+    pub fn audit(&self, cluster: &SharedCluster) -> Vec<String> {
+        let found: BTreeSet<u64> = query_numbers(cluster, "SELECT id FROM letters").into_iter().collect();
         let differing = found.symmetric_difference(&self.present).filter(|id| !self.unknown.contains(id));
-        let is = |id: &u64| if found.contains(id) { "present although it was deleted or rejected" } else { "lost" };
-        differing.map(|id| format!("letter {id} is {}", is(id))).chain(self.missed.clone()).collect()
+        let describe =
+            |id: &u64| if found.contains(id) { "present although it was deleted or rejected" } else { "lost" };
+        differing.map(|id| format!("letter {id} is {}", describe(id))).chain(self.missed.clone()).collect()
     }
 }
 
-/// A client that inserts and deletes the rows tracked by a [`Post`].
-pub struct Postman<'a>(pub &'a Mutex<Post>);
+/// A client that inserts and deletes the rows tracked by a [`HandoffLedger`].
+pub struct HandoffClient<'a>(pub &'a Mutex<HandoffLedger>);
 
-impl Postman<'_> {
-    fn post(&self) -> MutexGuard<'_, Post> {
+impl HandoffClient<'_> {
+    fn ledger(&self) -> MutexGuard<'_, HandoffLedger> {
         self.0.lock().expect("mutex should not be poisoned")
     }
 
     fn write(&self, client: &mut Client, id: u64, sql: &str) -> Result<String, Error> {
         let outcome = client.query(sql).map(|reply| reply.tag);
-        if outcome.as_ref().is_err_and(is_unknown) {
-            self.post().unknown.insert(id);
+        if outcome.as_ref().is_err_and(is_outcome_unknown) {
+            self.ledger().unknown.insert(id);
         }
         outcome
     }
 }
 
-impl Worker for Postman<'_> {
+impl Worker for HandoffClient<'_> {
     fn step(&mut self, client: &mut Client) -> Result<(), Error> {
         // A clock from the other side of a partition would make all later statements of this session fail.
         client.query("RESET atoll.session_clock")?;
-        let id = unique();
+        let id = next_unique();
         self.write(client, id, &format!("INSERT INTO letters VALUES ({id}, {})", id % 100))?;
-        self.post().present.insert(id);
+        self.ledger().present.insert(id);
         let clock = lines(&client.query("SHOW atoll.session_clock")?).concat();
-        let mut post = self.post();
-        post.sent.push_back((id, clock));
+        let mut ledger = self.ledger();
+        ledger.pending.push_back((id, clock));
         // Leave one entry in the queue, so that a client usually deletes a row inserted on another node.
-        let Some((id, clock)) = (post.sent.len() > 1).then(|| post.sent.pop_front()).flatten() else { return Ok(()) };
-        drop(post);
+        let Some((id, clock)) = (ledger.pending.len() > 1).then(|| ledger.pending.pop_front()).flatten() else {
+            return Ok(());
+        };
+        drop(ledger);
         client.query(&format!("SET atoll.session_clock = '{clock}'"))?;
         if self.write(client, id, &format!("DELETE FROM letters WHERE id = {id}"))? == "DELETE 1" {
-            self.post().present.remove(&id);
+            self.ledger().present.remove(&id);
         } else {
-            self.post().missed.push(format!("letter {id} was not found with the clock {clock:?}"));
+            self.ledger().missed.push(format!("letter {id} was not found with the clock {clock:?}"));
         }
         Ok(())
     }

@@ -26,7 +26,7 @@ fn hashed(name: &str, replicas: u32) -> NewTable {
 }
 
 fn leaderless(write_quorum: u32) -> Replication {
-    Replication::Leaderless(Box::new(Leaderless { write_quorum, ..Leaderless::default() }))
+    Replication::Leaderless(Box::new(LeaderlessOptions { write_quorum, ..LeaderlessOptions::default() }))
 }
 
 #[test]

@@ -53,9 +53,9 @@ impl Script {
     #[track_caller]
     fn with_groups(&mut self, mut command: CatalogCommand) -> usize {
         let groups = self.catalog.allocate_to_groups(&mut command).unwrap_or_else(|e| panic!("{e}"));
-        let made = groups.len();
+        let created = groups.len();
         groups.into_iter().chain([command]).for_each(|command| self.ok(command));
-        made
+        created
     }
 
     #[track_caller]
@@ -64,7 +64,7 @@ impl Script {
     }
 
     #[track_caller]
-    fn has_no_groups_for(&self, table: NewTable) -> String {
+    fn group_allocation_error(&self, table: NewTable) -> String {
         match self.catalog.allocate_to_groups(&mut CatalogCommand::CreateTable(Box::new(table))) {
             Ok(groups) => panic!("accepted: {groups:?}"),
             Err(e) => format!("{} {}", e.kind().sqlstate(), e.message()),
@@ -74,26 +74,29 @@ impl Script {
 
 #[test]
 fn options_have_defaults_and_units() -> Result<()> {
-    let plain = GroupOptions::of(&options(&[("members", r#"A, "B", c"#)]))?;
+    let plain = GroupOptions::parse(&options(&[("members", r#"A, "B", c"#)]))?;
     let members = vec!["a".into(), "B".into(), "c".into()];
-    let (patience, max_log) = (Duration::from_millis(600), 1 << 30);
-    assert_eq!(plain, GroupOptions { members, quorum: Quorum::Majority, election: "seer".into(), patience, max_log });
-    assert_eq!(GroupOptions::list(plain.members.iter().map(String::as_str)), r#"a, "B", c"#);
+    let (failure_timeout, max_log) = (Duration::from_millis(600), 1 << 30);
+    assert_eq!(
+        plain,
+        GroupOptions { members, quorum: Quorum::Majority, election: "seer".into(), failure_timeout, max_log }
+    );
+    assert_eq!(GroupOptions::format_members(plain.members.iter().map(String::as_str)), r#"a, "B", c"#);
 
     let five = ("members", "a, b, c, d, e");
     let all = [five, ("failures", "2"), ("election", "Bully"), ("patience", "2 s"), ("max_log", "16MB")];
-    let all = GroupOptions::of(&options(&all))?;
+    let all = GroupOptions::parse(&options(&all))?;
     assert_eq!((all.quorum, all.election.as_str()), (Quorum::Cabinet { failures: 2 }, "bully"));
-    assert_eq!((all.patience, all.max_log), (Duration::from_secs(2), 16 << 20));
+    assert_eq!((all.failure_timeout, all.max_log), (Duration::from_secs(2), 16 << 20));
     assert_eq!([Quorum::Majority, Quorum::Cabinet { failures: 1 }].map(|rule| rule.size(4)), [3, 2]);
     Ok(())
 }
 
 #[test]
-fn options_that_are_refused() {
+fn rejects_invalid_group_options() {
     let script = Script::new();
     let four = ("members", "main, bj, hk, sh");
-    for (pairs, why) in [
+    for (pairs, expected) in [
         (&[][..], "option \"members\" is required"),
         (&[("members", "bj, hk")], "3 to 15 members, not 2"),
         (&[("members", "bj, hk, BJ")], "site \"bj\" is named more than once"),
@@ -108,72 +111,72 @@ fn options_that_are_refused() {
         (&[four, ("patience", "1ms")], "option \"patience\""),
         (&[four, ("max_log", "18446744073709551615GB")], "option \"max_log\""),
     ] {
-        let refusal = script.refused(site("g", SiteEngine::Quorum, pairs));
-        assert!(refusal.starts_with("22023") && refusal.contains(why), "{pairs:?}: {refusal}");
+        let error = script.error_of(site("g", SiteEngine::Quorum, pairs));
+        assert!(error.starts_with("22023") && error.contains(expected), "{pairs:?}: {error}");
     }
 }
 
 #[test]
-fn members_are_sites_of_one_engine_that_fail_apart() {
+fn members_must_share_an_engine_and_be_on_different_nodes() {
     let mut script = databases();
-    assert!(script.refused(group("h", "m1, m2, nowhere")).starts_with("42704"));
-    assert_eq!(script.refused(group("h", "m1, m2, bj")), "22023 members \"m1\" and \"bj\" use different engines");
+    assert!(script.error_of(group("h", "m1, m2, nowhere")).starts_with("42704"));
+    assert_eq!(script.error_of(group("h", "m1, m2, bj")), "22023 members \"m1\" and \"bj\" use different engines");
     let nested = "22023 site \"g\" is a replica group and cannot be a member of another";
-    assert_eq!(script.refused(group("h", "g, m2, m3")), nested);
-    assert_eq!(script.refused(set_members("g", "m1, m2, g")), nested);
+    assert_eq!(script.error_of(group("h", "g, m2, m3")), nested);
+    assert_eq!(script.error_of(set_members("g", "m1, m2, g")), nested);
     for (name, node) in [("n1", "1"), ("n2", "2"), ("n2b", "2")] {
         script.ok(site(name, SiteEngine::Embedded, &[("node", node)]));
     }
-    assert_eq!(script.refused(group("h", "n1, n2, n2b")), "22023 members \"n2\" and \"n2b\" are on the same node");
+    assert_eq!(script.error_of(group("h", "n1, n2, n2b")), "22023 members \"n2\" and \"n2b\" are on the same node");
 }
 
 #[test]
-fn a_member_is_dropped_when_it_is_replaced() {
+fn member_can_be_dropped_only_after_replacement() {
     let mut script = databases();
     let needed = "2BP01 cannot drop site \"m3\" because it is a member of replica group \"g\"";
-    assert_eq!(script.refused(drop_site("m3")), needed);
+    assert_eq!(script.error_of(drop_site("m3")), needed);
     script.ok(set_members("g", "m1, m2, m4"));
     script.ok(drop_site("m3"));
     script.create(whole("t", &["g"]));
-    assert!(script.refused(drop_site("g")).starts_with("2BP01"));
+    assert!(script.error_of(drop_site("g")).starts_with("2BP01"));
 }
 
 #[test]
 fn no_site_stores_a_fragment_twice() {
     let mut script = databases();
     script.ok(group("h", "m2, m3, m4"));
-    assert_eq!(script.refuse(whole("t", &["g", "m1"])), "22023 site \"m1\" would store fragment \"t\" twice");
+    assert_eq!(script.create_error(whole("t", &["g", "m1"])), "22023 site \"m1\" would store fragment \"t\" twice");
     script.create(whole("t", &["g"]));
     for to in ["m2", "h"] {
-        assert_eq!(script.refused(begin_move("t", to)), "22023 site \"m2\" would store fragment \"t\" twice");
+        assert_eq!(script.error_of(begin_move("t", to)), "22023 site \"m2\" would store fragment \"t\" twice");
     }
     script.ok(begin_move("t", "m4"));
-    assert_eq!(script.refused(set_members("g", "m1, m2, m4")), "22023 site \"m4\" would store fragment \"t\" twice");
+    assert_eq!(script.error_of(set_members("g", "m1, m2, m4")), "22023 site \"m4\" would store fragment \"t\" twice");
 }
 
 #[test]
-fn a_quorum_table_moves_between_groups_alone() {
+fn quorum_table_moves_only_between_groups() {
     let mut script = databases();
     script.ok(group("h", "bj, hk, sh"));
     assert_eq!(script.create_with_groups(quorum(whole("t", &["g"]))), 0);
-    let refusal = "22023 table \"t\" has replication = 'quorum', but site \"main\" is not a replica group";
-    assert_eq!(script.refused(begin_move("t", "main")), refusal);
+    let error = "22023 table \"t\" has replication = 'quorum', but site \"main\" is not a replica group";
+    assert_eq!(script.error_of(begin_move("t", "main")), error);
     script.ok(begin_move("t", "h"));
 }
 
 #[test]
-fn a_table_of_the_members_is_adopted_once() {
+fn table_on_group_members_can_be_adopted_only_once() {
     let mut script = databases();
     script.ok(group("h", "bj, hk, sh"));
     let adopting = |name, site| NewTable { adopted: Some("shop.users".into()), ..whole(name, &[site]) };
-    assert!(script.refuse(adopting("users", "h")).starts_with("22023"));
+    assert!(script.create_error(adopting("users", "h")).starts_with("22023"));
     script.create(adopting("users", "g"));
-    assert!(script.refuse(adopting("again", "m2")).starts_with("42P07"));
+    assert!(script.create_error(adopting("again", "m2")).starts_with("42P07"));
     script.create(adopting("other", "m4"));
 }
 
 #[test]
-fn groups_are_made_in_turn_and_found_again() {
+fn groups_are_created_round_robin_and_reused() {
     let mut script = Script::new();
     assert_eq!(script.create_with_groups(quorum(table("a", "id integer key"))), 4);
     assert_eq!(
@@ -212,13 +215,13 @@ fn the_sites_of_a_declared_fragment_become_a_group() {
 }
 
 #[test]
-fn tables_for_which_no_groups_are_made() {
+fn rejects_invalid_group_allocation() {
     let script = databases();
     let too_few = "22023 replication = 'quorum' requires 3 sites for this table, but found 2";
-    assert_eq!(script.has_no_groups_for(quorum(whole("t", &["bj", "hk"]))), too_few);
+    assert_eq!(script.group_allocation_error(quorum(whole("t", &["bj", "hk"]))), too_few);
     let idle = "22023 option \"failures\" only applies when replication = 'quorum' creates new replica groups";
     for table in [whole("t", &["bj", "hk", "sh"]), quorum(whole("t", &["g"]))] {
-        assert_eq!(script.has_no_groups_for(NewTable { group: options(&[("failures", "1")]), ..table }), idle);
+        assert_eq!(script.group_allocation_error(NewTable { group: options(&[("failures", "1")]), ..table }), idle);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests of data loss on a site and of the recovery from it.
 
-use super::copies::{begin, behind, copied, copies_of, group, promote, rejoin};
+use super::replica_moves::{begin, group, mark_stale_command, promote, rejoin, replicas_of, replicated_table};
 use super::*;
 
 fn lose(site: &str) -> CatalogCommand {
@@ -20,28 +20,28 @@ fn lost(script: &Script) -> Vec<String> {
 }
 
 #[test]
-fn a_lost_replica_catches_up_whatever_the_table_says() {
-    let mut script = copied(OnReplicaDown::Refuse);
+fn lost_replica_catches_up_regardless_of_table_option() {
+    let mut script = replicated_table(OnReplicaDown::Refuse);
     script.ok(lose("bj"));
-    assert_eq!((copies_of(&script, "be_read", 0).as_str(), lost(&script).len()), ("hk |  | bj", 0));
+    assert_eq!((replicas_of(&script, "be_read", 0).as_str(), lost(&script).len()), ("hk |  | bj", 0));
     assert!(script.catalog.format < 6, "older releases can still open the catalog");
     script.ok(rejoin("bj"));
     script.ok(promote("be_read", "be_read", "bj"));
-    assert_eq!(copies_of(&script, "be_read", 0), "hk bj |  | ");
+    assert_eq!(replicas_of(&script, "be_read", 0), "hk bj |  | ");
 }
 
 #[test]
-fn the_last_replica_overwrites_no_other_until_one_is_chosen() {
-    let mut script = copied(OnReplicaDown::CatchUp);
-    script.ok(behind("hk"));
+fn lost_fragment_blocks_rejoin_until_loss_is_accepted() {
+    let mut script = replicated_table(OnReplicaDown::CatchUp);
+    script.ok(mark_stale_command("hk"));
     script.ok(rejoin("hk"));
     script.ok(lose("bj"));
-    assert_eq!((copies_of(&script, "be_read", 0).as_str(), script.catalog.format), ("bj |  | hk", 6));
-    assert!(script.refused(rejoin("hk")).starts_with("55000"));
-    assert!(script.refused(accept("be_read", "be_read", "sh")).starts_with("55000"));
+    assert_eq!((replicas_of(&script, "be_read", 0).as_str(), script.catalog.format), ("bj |  | hk", 6));
+    assert!(script.error_of(rejoin("hk")).starts_with("55000"));
+    assert!(script.error_of(accept("be_read", "be_read", "sh")).starts_with("55000"));
     script.ok(accept("be_read", "be_read", "hk"));
-    assert_eq!((copies_of(&script, "be_read", 0).as_str(), lost(&script).len()), ("hk |  | bj", 0));
-    assert!(script.refused(accept("be_read", "be_read", "hk")).starts_with("55000"));
+    assert_eq!((replicas_of(&script, "be_read", 0).as_str(), lost(&script).len()), ("hk |  | bj", 0));
+    assert!(script.error_of(accept("be_read", "be_read", "hk")).starts_with("55000"));
 }
 
 #[test]
@@ -50,10 +50,10 @@ fn co_located_fragments_are_lost_and_accepted_together() {
     let name = script.table("users").fragments[0].name.clone();
     script.ok(lose("bj"));
     assert_eq!(lost(&script), ["users", "reads"]);
-    assert!(script.refused(begin("users", &name, None, "sh")).starts_with("XX001"));
+    assert!(script.error_of(begin("users", &name, None, "sh")).starts_with("XX001"));
     let mut child = table("likes", "lid integer key, id integer");
     child.fragmentation = NewFragmentation::Derived { parent: "users".into(), column: "id".into() };
-    assert!(script.refused(CatalogCommand::CreateTable(Box::new(child))).starts_with("XX001"));
+    assert!(script.error_of(CatalogCommand::CreateTable(Box::new(child))).starts_with("XX001"));
     script.ok(accept("users", &name, "bj"));
     assert!(lost(&script).is_empty());
 }
@@ -64,16 +64,16 @@ fn the_target_of_an_interrupted_move_can_be_kept() {
     let name = script.table("users").fragments[0].name.clone();
     script.ok(begin("users", &name, None, "sh"));
     script.ok(lose("bj"));
-    assert_eq!(copies_of(&script, "reads", 0), "bj |  | sh");
+    assert_eq!(replicas_of(&script, "reads", 0), "bj |  | sh");
     script.ok(accept("users", &name, "sh"));
-    assert_eq!(copies_of(&script, "reads", 0), "sh |  | ");
+    assert_eq!(replicas_of(&script, "reads", 0), "sh |  | ");
 }
 
 #[test]
 fn the_last_serving_replica_is_not_rebuilt() {
-    let mut script = copied(OnReplicaDown::Refuse);
-    assert!(script.refused(rebuild("sh")).starts_with("55000"));
+    let mut script = replicated_table(OnReplicaDown::Refuse);
+    assert!(script.error_of(rebuild("sh")).starts_with("55000"));
     script.ok(rebuild("bj"));
-    assert_eq!(copies_of(&script, "be_read", 0), "hk |  | bj");
-    assert!(script.refused(rebuild("hk")).starts_with("55000"));
+    assert_eq!(replicas_of(&script, "be_read", 0), "hk |  | bj");
+    assert!(script.error_of(rebuild("hk")).starts_with("55000"));
 }

@@ -27,7 +27,7 @@ fn drop_table(name: &str, cascade: bool) -> CatalogCommand {
 }
 
 #[test]
-fn a_consumers_tables_lie_with_the_topic_and_go_with_the_consumer() {
+fn consumer_tables_are_co_located_with_topic_and_dropped_with_consumer() {
     let mut s = Script::new();
     s.ok(topic("events"));
     s.create(table("done", "user_id text"));
@@ -38,17 +38,17 @@ fn a_consumers_tables_lie_with_the_topic_and_go_with_the_consumer() {
     let events = s.table("events").id;
     assert_eq!(s.catalog.topics[&events].waiting, [s.table("atoll.waiting_c").id]);
 
-    assert_eq!(s.refused(consumer("c", "events", &[], false)), "42710 consumer c already exists");
-    assert_eq!(s.refused(consumer("x", "done", &[], false)), "42809 \"done\" is not a topic");
-    assert_eq!(s.refused(consumer("x", "events", &["nowhere"], false)), "42P01 relation \"nowhere\" does not exist");
-    assert!(s.refused(consumer(&"x".repeat(41), "events", &[], false)).starts_with("54000"));
+    assert_eq!(s.error_of(consumer("c", "events", &[], false)), "42710 consumer c already exists");
+    assert_eq!(s.error_of(consumer("x", "done", &[], false)), "42809 \"done\" is not a topic");
+    assert_eq!(s.error_of(consumer("x", "events", &["nowhere"], false)), "42P01 relation \"nowhere\" does not exist");
+    assert!(s.error_of(consumer(&"x".repeat(41), "events", &[], false)).starts_with("54000"));
     let before = s.table("atoll.waiting_c").clone();
     s.ok(consumer("c", "events", &[], true));
     assert_eq!(*s.table("atoll.waiting_c"), before, "pending events must be preserved");
 
     s.ok(consumer("c", "events", &["done"], true));
-    assert!(s.refused(drop_table("done", false)).starts_with("2BP01"));
-    assert!(s.refused(drop_table("events", false)).contains("cannot drop topic events"));
+    assert!(s.error_of(drop_table("done", false)).starts_with("2BP01"));
+    assert!(s.error_of(drop_table("events", false)).contains("cannot drop topic events"));
     s.ok(CatalogCommand::DropConsumer { name: "c".into() });
     assert_eq!(s.catalog.tables.len(), tables);
     assert!(s.catalog.topics[&events].waiting.is_empty());
@@ -59,7 +59,7 @@ fn a_consumers_tables_lie_with_the_topic_and_go_with_the_consumer() {
 }
 
 #[test]
-fn a_materialized_view_is_emptied_and_never_goes_back() {
+fn refresh_truncates_view_and_rejects_older_timestamp() {
     let mut s = Script::new();
     s.create(table("t", "n integer"));
     s.ok(CatalogCommand::CreateMaterialized {
@@ -74,10 +74,10 @@ fn a_materialized_view_is_emptied_and_never_goes_back() {
     let before = s.table("v").fragments[0].id;
     s.ok(refresh("v", Some(5)));
     assert_ne!(s.table("v").fragments[0].id, before);
-    assert!(s.refused(refresh("v", Some(4))).starts_with("40001"));
+    assert!(s.error_of(refresh("v", Some(4))).starts_with("40001"));
     s.ok(refresh("v", None));
-    assert_eq!(s.refused(refresh("t", Some(9))), "42809 \"t\" is not a materialized view");
-    assert!(s.refused(drop_table("t", false)).starts_with("2BP01"));
+    assert_eq!(s.error_of(refresh("t", Some(9))), "42809 \"t\" is not a materialized view");
+    assert!(s.error_of(drop_table("t", false)).starts_with("2BP01"));
     s.ok(drop_table("t", true));
     assert!(s.catalog.tables.is_empty() && s.catalog.materialized.is_empty());
 }

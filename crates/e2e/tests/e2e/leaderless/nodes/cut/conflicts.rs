@@ -2,10 +2,10 @@
 //!
 //! Each conflict runs twice with the sides swapped, so that ordering by site cannot be mistaken for ordering by time.
 
-use super::{CUT, HEALING};
-use crate::leaderless::nodes::stories::Cue;
-use crate::leaderless::nodes::{Bed, NODES, site};
-use crate::leaderless::{NOTHING, THREE};
+use super::{HEALED, PARTITIONED};
+use crate::leaderless::nodes::scenarios::PhaseSync;
+use crate::leaderless::nodes::{NODES, SharedCluster, site};
+use crate::leaderless::{NO_ROWS, THREE_REPLICAS};
 
 /// The side of the partition that performs a write. `One` writes first.
 #[derive(Clone, Copy)]
@@ -41,9 +41,9 @@ const CONFLICTS: [&[(Side, &str)]; 9] = [
 struct Outcome(Option<&'static str>, Option<&'static str>, &'static [(Side, &'static str)]);
 
 /// A value of the `conflict` option and its expected outcome for each of [`CONFLICTS`].
-pub struct Rule(&'static str, [Outcome; CONFLICTS.len()]);
+pub struct ConflictPolicy(&'static str, [Outcome; CONFLICTS.len()]);
 
-pub const LWW: Rule = Rule(
+pub const LWW: ConflictPolicy = ConflictPolicy(
     "lww",
     [
         Outcome(Some("other,one"), None, &[(One, "UPDATE,one,-")]),
@@ -58,7 +58,7 @@ pub const LWW: Rule = Rule(
     ],
 );
 
-pub const VECTOR: Rule = Rule(
+pub const VECTOR: ConflictPolicy = ConflictPolicy(
     "vector",
     [
         Outcome(Some("other,old"), Some("one,one"), &[]),
@@ -73,7 +73,7 @@ pub const VECTOR: Rule = Rule(
     ],
 );
 
-pub const CRDT: Rule = Rule(
+pub const CRDT: ConflictPolicy = ConflictPolicy(
     "crdt",
     [
         Outcome(Some("other,one"), None, &[(One, "UPDATE,one,-")]),
@@ -89,68 +89,68 @@ pub const CRDT: Rule = Rule(
 );
 
 /// Returns each conflict's index, its row's key and the nodes of its two sides.
-fn rows() -> impl Iterator<Item = (usize, usize, [usize; 2])> {
+fn conflict_cases() -> impl Iterator<Item = (usize, usize, [usize; 2])> {
     let all = |(first, nodes)| (0..CONFLICTS.len()).map(move |conflict| (conflict, first + conflict, nodes));
     [(10, [1, 3]), (20, [3, 1])].into_iter().flat_map(all)
 }
 
-pub fn story(bed: &Bed, cue: &Cue, Rule(table, outcomes): &Rule) {
+pub fn check_policy(cluster: &SharedCluster, phases: &PhaseSync, ConflictPolicy(table, outcomes): &ConflictPolicy) {
     let columns = "id int PRIMARY KEY, a text NOT NULL, b text";
-    bed.run(2, &format!("CREATE TABLE {table} ({columns}) WITH ({THREE}, conflict = '{table}')"));
-    let old = rows().filter(|(conflict, ..)| !CONFLICTS[*conflict][0].1.starts_with("INSERT"));
+    cluster.run(2, &format!("CREATE TABLE {table} ({columns}) WITH ({THREE_REPLICAS}, conflict = '{table}')"));
+    let old = conflict_cases().filter(|(conflict, ..)| !CONFLICTS[*conflict][0].1.starts_with("INSERT"));
     let old: Vec<String> = old.map(|(_, id, _)| format!("({id}, 'old', 'old')")).collect();
-    bed.run(2, &format!("INSERT INTO {table} VALUES {}", old.join(", ")));
-    bed.shows(&NODES, &format!("SELECT count(*) FROM {table}"), &[old.len().to_string()]);
+    cluster.run(2, &format!("INSERT INTO {table} VALUES {}", old.join(", ")));
+    cluster.await_rows(&NODES, &format!("SELECT count(*) FROM {table}"), &[old.len().to_string()]);
 
-    cue.after(CUT);
-    let now = || bed.run(1, "SELECT now()").concat();
+    phases.wait_for(PARTITIONED);
+    let now = || cluster.run(1, "SELECT now()").concat();
     let began = now();
-    for (conflict, id, nodes) in rows() {
+    for (conflict, id, nodes) in conflict_cases() {
         for (side, sql) in CONFLICTS[conflict] {
             let sql = sql.replace('@', table).replace('#', &id.to_string());
-            assert_eq!(bed.run(nodes[*side as usize], &format!("{sql} RETURNING id")), [id.to_string()]);
+            assert_eq!(cluster.run(nodes[*side as usize], &format!("{sql} RETURNING id")), [id.to_string()]);
         }
     }
     let ended = now();
 
-    cue.after(HEALING);
-    let (mut shown, mut siblings, mut lost) = (vec![], vec![], vec![]);
-    for (conflict, id, nodes) in rows() {
+    phases.wait_for(HEALED);
+    let (mut visible, mut siblings, mut lost) = (vec![], vec![], vec![]);
+    for (conflict, id, nodes) in conflict_cases() {
         let Outcome(row, sibling, losses) = &outcomes[conflict];
-        shown.extend(row.map(|row| format!("{id},{row}")));
+        visible.extend(row.map(|row| format!("{id},{row}")));
         siblings.extend(sibling.map(|sibling| format!("{id},1,{sibling}")));
         for (side, loss) in *losses {
             lost.push(format!("{id},{},{loss},{}", site(nodes[*side as usize]), row.unwrap_or("-,-")));
         }
     }
     lost.sort();
-    bed.ends_with(table, &format!("SELECT id, a, b FROM {table} ORDER BY id"), &shown);
+    cluster.assert_converges_to(table, &format!("SELECT id, a, b FROM {table} ORDER BY id"), &visible);
     let losses = format!("FROM atoll.lost_updates WHERE table_name = '{table}'");
     let listed = format!(
         "SELECT key ->> 'id', site, operation, lost ->> 'a', lost ->> 'b', kept ->> 'a', kept ->> 'b' {losses} ORDER BY 1, 2, 3"
     );
-    bed.ends_with(table, &listed, &lost);
+    cluster.assert_converges_to(table, &listed, &lost);
     let is_sound = format!(
         "(lost IS NULL) = (operation = 'DELETE') AND written_at BETWEEN '{began}' AND '{ended}' AND noticed_at > '{ended}'"
     );
-    assert_eq!(bed.run(2, &format!("SELECT * {losses} AND ({is_sound}) IS NOT TRUE")), NOTHING);
+    assert_eq!(cluster.run(2, &format!("SELECT * {losses} AND ({is_sound}) IS NOT TRUE")), NO_ROWS);
 
     if !siblings.is_empty() {
         let sql = format!(
             "SELECT id, jsonb_array_length(atoll_siblings), atoll_siblings -> 0 ->> 'a', atoll_siblings -> 0 ->> 'b' \
              FROM {table} WHERE atoll_siblings IS NOT NULL ORDER BY id"
         );
-        bed.ends_with(table, &sql, &siblings);
+        cluster.assert_converges_to(table, &sql, &siblings);
         // Siblings use the table's current column names.
-        bed.run(1, &format!("ALTER TABLE {table} RENAME COLUMN a TO z"));
-        bed.ends_with(table, &sql.replace("'a'", "'z'"), &siblings);
-        bed.run(1, &format!("ALTER TABLE {table} RENAME COLUMN z TO a"));
+        cluster.run(1, &format!("ALTER TABLE {table} RENAME COLUMN a TO z"));
+        cluster.assert_converges_to(table, &sql.replace("'a'", "'z'"), &siblings);
+        cluster.run(1, &format!("ALTER TABLE {table} RENAME COLUMN z TO a"));
         // Any write resolves the siblings, even one that leaves the visible row unchanged.
-        bed.run(2, &format!("UPDATE {table} SET a = a WHERE id < 20; DELETE FROM {table} WHERE id >= 20"));
-        bed.ends_with(table, &sql, &NOTHING);
+        cluster.run(2, &format!("UPDATE {table} SET a = a WHERE id < 20; DELETE FROM {table} WHERE id >= 20"));
+        cluster.assert_converges_to(table, &sql, &NO_ROWS);
     }
     // A write that causally follows both sides wins without causing a lost update.
-    bed.run(2, &format!("UPDATE {table} SET a = 'new', b = 'new'"));
-    bed.ends_with(table, &format!("SELECT DISTINCT a, b FROM {table}"), &["new,new"]);
-    assert_eq!(bed.run(3, &listed), lost);
+    cluster.run(2, &format!("UPDATE {table} SET a = 'new', b = 'new'"));
+    cluster.assert_converges_to(table, &format!("SELECT DISTINCT a, b FROM {table}"), &["new,new"]);
+    assert_eq!(cluster.run(3, &listed), lost);
 }

@@ -1,41 +1,41 @@
 //! Node 3 is partitioned from the other nodes, both sides write, and the partition heals.
 
 mod conflicts;
+mod guarantees;
 mod merges;
-mod promises;
 
-use super::Bed;
-use super::stories::{Story, tell};
+use super::SharedCluster;
+use super::scenarios::{Scenario, run_scenarios};
 use atoll_e2e::network::Network;
 
-const CUT: &str = "partitioned";
-const HEALING: &str = "healed";
+const PARTITIONED: &str = "partitioned";
+const HEALED: &str = "healed";
 
-const STORIES: &[Story] = &[
-    ("conflicts by lww", |bed, cue| conflicts::story(bed, cue, &conflicts::LWW)),
-    ("conflicts by vector", |bed, cue| conflicts::story(bed, cue, &conflicts::VECTOR)),
-    ("conflicts by crdt", |bed, cue| conflicts::story(bed, cue, &conflicts::CRDT)),
+const SCENARIOS: &[Scenario] = &[
+    ("conflicts by lww", |bed, cue| conflicts::check_policy(bed, cue, &conflicts::LWW)),
+    ("conflicts by vector", |bed, cue| conflicts::check_policy(bed, cue, &conflicts::VECTOR)),
+    ("conflicts by crdt", |bed, cue| conflicts::check_policy(bed, cue, &conflicts::CRDT)),
     ("counters", merges::counters),
     ("sets", merges::sets),
     ("requests", merges::requests),
     ("indexes and cached results", merges::indexes),
-    ("quorums", promises::quorums),
-    ("sessions", promises::sessions),
-    ("tombstones", promises::deletions),
-    ("definitions", promises::definitions),
-    ("topologies", promises::topologies),
+    ("quorums", guarantees::quorums),
+    ("sessions", guarantees::sessions),
+    ("tombstones", guarantees::deletions),
+    ("definitions", guarantees::schema_changes),
+    ("topologies", guarantees::topologies),
 ];
 
 #[test]
-fn both_sides_go_on_and_end_up_the_same() {
-    let Some(bed) = Bed::apart() else { return };
+fn both_sides_of_partition_accept_writes_and_converge() {
+    let Some(cluster) = SharedCluster::start_partitionable() else { return };
     let cut = || {
-        bed.cut_off(3);
-        bed.await_island(3);
+        cluster.cut_off(3);
+        cluster.await_minority_mode(3);
     };
     let heal = || {
-        bed.ways(3, Network::heal);
-        bed.await_all();
+        cluster.for_each_link(3, Network::heal);
+        cluster.await_all();
     };
-    tell(&bed, STORIES, &[(CUT, &cut), (HEALING, &heal)]);
+    run_scenarios(&cluster, SCENARIOS, &[(PARTITIONED, &cut), (HEALED, &heal)]);
 }

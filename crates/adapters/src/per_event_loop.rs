@@ -1,0 +1,81 @@
+//! Per-event-loop values.
+//!
+//! Client connections run on dedicated threads, each with its own event loop. A key lookup completes there without
+//! involving other threads, as long as it needs nothing that they own. Waking another thread would cost more than the
+//! statement itself. Connections to other nodes therefore exist once per event loop, plus once for all tasks of the
+//! multi-threaded runtime.
+
+use parking_lot::RwLock;
+use std::sync::Arc;
+use std::thread::ThreadId;
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+/// One lazily created value per event loop. Values are never removed, because the process's threads are long-lived.
+#[derive(Debug)]
+pub(crate) struct PerEventLoop<T>(RwLock<Vec<(Option<ThreadId>, Arc<T>)>>);
+
+impl<T> Default for PerEventLoop<T> {
+    fn default() -> Self {
+        PerEventLoop(RwLock::default())
+    }
+}
+
+impl<T: Default> PerEventLoop<T> {
+    /// Returns the current event loop's value.
+    pub(crate) fn get(&self) -> Arc<T> {
+        self.get_or(T::default)
+    }
+}
+
+impl<T> PerEventLoop<T> {
+    /// Returns the current event loop's value, creating it with `make` if necessary.
+    pub(crate) fn get_or(&self, make: impl FnOnce() -> T) -> Arc<T> {
+        let here = event_loop();
+        let find = |all: &[(_, Arc<T>)]| all.iter().find(|(of, _)| *of == here).map(|(_, value)| value.clone());
+        if let Some(value) = find(&self.0.read()) {
+            return value;
+        }
+        let mut all = self.0.write();
+        find(&all).unwrap_or_else(|| {
+            let value = Arc::new(make());
+            all.push((here, value.clone()));
+            value
+        })
+    }
+
+    /// Returns the values of all event loops.
+    pub(crate) fn all(&self) -> Vec<Arc<T>> {
+        self.0.read().iter().map(|(_, value)| value.clone()).collect()
+    }
+}
+
+/// Returns the thread whose event loop runs the current task, or `None` if the task can run on any thread.
+pub(crate) fn event_loop() -> Option<ThreadId> {
+    let runtime = Handle::try_current().ok()?;
+    (runtime.runtime_flavor() == RuntimeFlavor::CurrentThread).then(|| std::thread::current().id())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::runtime::Builder;
+
+    #[test]
+    fn each_event_loop_has_its_own_value_and_workers_share_one() -> std::io::Result<()> {
+        let values = PerEventLoop::<u8>::default();
+        let workers = Builder::new_multi_thread().worker_threads(2).build()?;
+        let shared = workers.block_on(async { values.get() });
+        let own = |values: &PerEventLoop<u8>| {
+            let event_loop = Builder::new_current_thread().build()?;
+            Ok::<_, std::io::Error>(event_loop.block_on(async { [values.get(), values.get()] }))
+        };
+        let here = own(&values)?;
+        let there =
+            std::thread::scope(|scope| scope.spawn(|| own(&values)).join().expect("the thread should not panic"))?;
+        assert!(Arc::ptr_eq(&here[0], &here[1]) && Arc::ptr_eq(&there[0], &there[1]));
+        assert!(!Arc::ptr_eq(&here[0], &there[0]) && !Arc::ptr_eq(&here[0], &shared));
+        assert!(Arc::ptr_eq(&shared, &workers.block_on(async { values.get() })));
+        assert_eq!(values.all().len(), 3);
+        Ok(())
+    }
+}

@@ -1,0 +1,43 @@
+//! The SQL that begins transactions at a MySQL site.
+
+use super::branch::BranchInner;
+use super::link::TransactionKind;
+use atoll_ports::site::Isolation;
+
+/// The largest row lock timeout in seconds, which the server treats as unlimited.
+const MAX_ROW_LOCK_TIMEOUT_SECONDS: u64 = 100_000_000;
+
+/// The largest metadata lock timeout in seconds (one year).
+pub(super) const MAX_METADATA_LOCK_TIMEOUT_SECONDS: u64 = 31_536_000;
+
+/// Begins a read-only transaction with a consistent snapshot.
+pub(super) const BEGIN_SNAPSHOT: &str =
+    "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY";
+
+impl BranchInner {
+    /// Returns the lock timeout, rounded up to whole seconds as the server requires.
+    pub(super) fn lock_timeout_seconds(&self) -> u64 {
+        let timeout = self.options.lock_timeout;
+        let whole = timeout.as_secs() + u64::from(timeout.subsec_nanos() > 0);
+        // A timeout of zero means no limit.
+        if timeout.is_zero() { MAX_ROW_LOCK_TIMEOUT_SECONDS } else { whole.clamp(1, MAX_ROW_LOCK_TIMEOUT_SECONDS) }
+    }
+
+    /// Returns the kind of the branch's main transaction and the SQL that begins it.
+    pub(super) fn begin_command(&self) -> (TransactionKind, String) {
+        let seconds = self.lock_timeout_seconds();
+        let metadata = seconds.min(MAX_METADATA_LOCK_TIMEOUT_SECONDS);
+        let set_timeouts =
+            format!("SET SESSION innodb_lock_wait_timeout = {seconds}, SESSION lock_wait_timeout = {metadata}");
+        if self.options.read_only {
+            return (TransactionKind::ReadOnly, format!("{set_timeouts}; {BEGIN_SNAPSHOT}"));
+        }
+        let xid = self.site.fresh_xid();
+        let level = match self.options.isolation {
+            Isolation::ReadCommitted => "READ COMMITTED",
+            Isolation::RepeatableRead | Isolation::Serializable => "REPEATABLE READ",
+        };
+        let begin = format!("{set_timeouts}; SET TRANSACTION ISOLATION LEVEL {level}; XA START '{xid}'");
+        (TransactionKind::Xa(xid), begin)
+    }
+}

@@ -1,0 +1,350 @@
+//! Streams the results of pushed-down queries as Arrow batches.
+//!
+//! The server has no cursors, and a connection returns one result at a time. A result is read about [`PAGE_BYTES`] bytes
+//! ahead of its consumer and occupies the connection until it ends. If another operation waits for the connection while
+//! the consumer is idle, reading continues up to [`MAX_BUFFERED`] bytes ahead. If the consumer drops the stream, the
+//! query is cancelled on the server.
+//!
+//! A query is one server statement, so it sees one snapshot at every isolation level. Later writes wait for it to end
+//! and are not visible in its result.
+//!
+//! Under `Serializable`, a query runs twice, with locks and in the snapshot, as scans do ([`super::scan`]). If the
+//! statement has no snapshot ([`ScanMode::SingleStatement`]), the query also fetches the complete table rows. They are recorded
+//! because the statement may lock them next.
+//!
+//! Invariant: an operation that waits for the connection gets it, whether or not the result is being consumed.
+
+use super::branch::{BranchInner, ScanMode};
+use super::layout::Layout;
+use super::link::{Link, RowSink, WaitQueue};
+use super::query::Statement;
+use super::read_set::{key_hash, row_hash};
+use super::scan::{MAX_BUFFERED, PAGE_BYTES, check_reads_match, run_to_completion};
+use super::values::{Params, decode, decode_computed, number};
+use crate::site::columns::{self, Batch};
+use arrow_array::RecordBatch;
+use atoll_model::{Error, ErrorKind, Result, Row, hash_values};
+use atoll_ports::session::BatchStream;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// How long the consumer may be idle while another operation waits for the connection. The consumer may itself be
+/// waiting for that operation.
+const CONSUMER_IDLE_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// Runs a query and returns its result as a stream.
+pub(super) fn stream_query(inner: Arc<BranchInner>, statement: Statement) -> BatchStream {
+    stream::once(run_to_completion(open(inner, statement))).try_flatten().boxed()
+}
+
+async fn open(inner: Arc<BranchInner>, statement: Statement) -> Result<BatchStream> {
+    let layouts: Vec<&Layout> = statement.layouts.iter().map(|layout| &**layout).collect();
+    let (link, reading) = inner.reader(&layouts).await?;
+    if statement.types.is_empty() {
+        return count(&inner, &link, &statement).await;
+    }
+    if inner.locks_reads() {
+        let seen = inner.record_failure(read_all(&link, &statement, "").await)?;
+        let locked = inner.record_failure(read_all(&link, &statement, link.flavor.share_lock_clause()).await)?;
+        inner.record_failure(check_reads_match(&seen.row_hashes, &locked.row_hashes))?;
+        return Ok(stream::iter(seen.batches.into_iter().map(Ok)).boxed());
+    }
+    let whole = reading == ScanMode::SingleStatement && statement.returns_table_rows();
+    let sql = statement.sql(whole, "")?;
+    let buffer = Arc::new(ReadAheadBuffer::default());
+    let mut reader = ResultReader {
+        accumulator: BatchAccumulator::new(Arc::new(statement)),
+        recording_branch: whole.then(|| inner.clone()),
+        buffer: buffer.clone(),
+        offered: false,
+        idle_since: None,
+    };
+    let end_guard = EndGuard(buffer.clone());
+    tokio::spawn(async move {
+        let read = link.stream(&sql, &mut reader).await;
+        // Release the connection before signalling the end of the result.
+        drop(link);
+        end_guard.end(read.and_then(|()| reader.finish()));
+    });
+    let consumer = ResultConsumer { buffer, inner };
+    Ok(stream::try_unfold(
+        consumer,
+        |consumer| async move { Ok(consumer.next().await?.map(|batch| (batch, consumer))) },
+    )
+    .boxed())
+}
+
+async fn count(inner: &BranchInner, link: &Link, statement: &Statement) -> Result<BatchStream> {
+    let number_of_rows = async |clause: &str| {
+        let rows = link.query(&statement.sql(false, clause)?, Params::none()).await?;
+        Ok(rows.first().map_or(0, |row| usize::try_from(number(row, 0)).unwrap_or_default()))
+    };
+    let rows = inner.record_failure(number_of_rows("").await)?;
+    if inner.locks_reads() {
+        let locked = inner.record_failure(number_of_rows(link.flavor.share_lock_clause()).await)?;
+        inner.record_failure(check_reads_match(rows, locked))?;
+    }
+    Ok(stream::iter(columns::zero_column_batches(statement.schema.clone(), rows, statement.batch_size())).boxed())
+}
+
+/// A fully buffered result.
+struct BufferedResult {
+    batches: VecDeque<RecordBatch>,
+    /// The hash of each row, sorted because the server may return rows in any order.
+    row_hashes: Vec<u64>,
+}
+
+async fn read_all(link: &Link, statement: &Statement, clause: &str) -> Result<BufferedResult> {
+    let sql = statement.sql(false, clause)?;
+    let mut accumulator = BatchAccumulator::new(Arc::new(statement.clone()));
+    let mut all = BufferedResult { batches: VecDeque::new(), row_hashes: vec![] };
+    let mut bytes = 0;
+    link.for_each_row(&sql, Params::none(), &mut |wire| {
+        let row = accumulator.decode(wire)?;
+        bytes += row.iter().map(atoll_model::Value::size).sum::<usize>();
+        if bytes > MAX_BUFFERED {
+            return Err(too_large(accumulator.layout()));
+        }
+        all.row_hashes.push(hash_values(&row.iter().collect::<Vec<_>>()));
+        all.batches.extend(accumulator.push(&row)?);
+        Ok(())
+    })
+    .await?;
+    all.batches.extend(accumulator.flush()?);
+    all.row_hashes.sort_unstable();
+    Ok(all)
+}
+
+/// Accumulates result rows into record batches.
+struct BatchAccumulator {
+    statement: Arc<Statement>,
+    batch: Batch,
+    bytes: usize,
+}
+
+impl BatchAccumulator {
+    fn new(statement: Arc<Statement>) -> Self {
+        BatchAccumulator { batch: Batch::new(statement.schema.clone(), &statement.types), statement, bytes: 0 }
+    }
+
+    fn layout(&self) -> &Layout {
+        // A statement reads at least one table.
+        &self.statement.layouts[0]
+    }
+
+    /// Decodes the result columns of a row.
+    fn decode(&self, wire: mysql_async::Row) -> Result<Row> {
+        let types = &self.statement.types;
+        let values = wire.unwrap().into_iter().zip(types).map(|(wire, ty)| decode_computed(ty, wire));
+        values.collect::<Result<Row>>().map_err(|e| with_table_name(e, self.layout()))
+    }
+
+    /// Appends a row. Returns the batch if it is now full.
+    fn push(&mut self, row: &[atoll_model::Value]) -> Result<Option<RecordBatch>> {
+        self.batch.push_values(row.iter())?;
+        self.bytes += row.iter().map(atoll_model::Value::size).sum::<usize>();
+        let full = self.batch.rows() >= self.statement.batch_size() || self.bytes > PAGE_BYTES;
+        if full { self.flush() } else { Ok(None) }
+    }
+
+    /// Returns the rows appended since the last batch, if any.
+    fn flush(&mut self) -> Result<Option<RecordBatch>> {
+        let next = BatchAccumulator::new(self.statement.clone());
+        let full = std::mem::replace(self, next).batch;
+        if full.rows() == 0 { Ok(None) } else { full.finish().map(Some) }
+    }
+}
+
+fn with_table_name(error: Error, layout: &Layout) -> Error {
+    if error.table_name().is_none() { error.table(&layout.table.name) } else { error }
+}
+
+/// The read-ahead buffer between the task that reads a result and its consumer.
+#[derive(Default)]
+struct ReadAheadBuffer {
+    state: Mutex<BufferState>,
+    /// Signalled when a batch is added or the result ends.
+    produced: Notify,
+    /// Signalled when a batch is consumed or the consumer is dropped.
+    consumed: Notify,
+}
+
+#[derive(Default)]
+struct BufferState {
+    ready: VecDeque<RecordBatch>,
+    bytes: usize,
+    /// The number of batches consumed.
+    consumed_batches: usize,
+    end: Option<Result<()>>,
+    is_abandoned: bool,
+}
+
+impl ReadAheadBuffer {
+    fn offer(&self, batch: RecordBatch, layout: &Layout) -> Result<()> {
+        let mut state = self.state.lock();
+        state.bytes += batch.get_array_memory_size();
+        if state.bytes > MAX_BUFFERED {
+            return Err(too_large(layout));
+        }
+        state.ready.push_back(batch);
+        drop(state);
+        self.produced.notify_one();
+        Ok(())
+    }
+
+    fn end(&self, end: Result<()>) {
+        self.state.lock().end.get_or_insert(end);
+        self.produced.notify_one();
+    }
+}
+
+/// Drop guard that ends the result with an error if the reading task stops early, so that the consumer does not wait
+/// forever.
+struct EndGuard(Arc<ReadAheadBuffer>);
+
+impl EndGuard {
+    fn end(&self, end: Result<()>) {
+        self.0.end(end);
+    }
+}
+
+impl Drop for EndGuard {
+    fn drop(&mut self) {
+        self.0.end(Err(Error::internal("query result from site was not read completely")));
+    }
+}
+
+/// Reads a result into the read-ahead buffer.
+struct ResultReader {
+    accumulator: BatchAccumulator,
+    /// The branch that records the rows read, if complete table rows are fetched.
+    recording_branch: Option<Arc<BranchInner>>,
+    buffer: Arc<ReadAheadBuffer>,
+    /// True if a batch has been added since the last check for room.
+    offered: bool,
+    /// The number of consumed batches when the idle timeout last expired.
+    idle_since: Option<usize>,
+}
+
+impl ResultReader {
+    fn finish(mut self) -> Result<()> {
+        match self.accumulator.flush()? {
+            Some(batch) => self.buffer.offer(batch, self.accumulator.layout()),
+            None => Ok(()),
+        }
+    }
+
+    /// Records the complete table rows that follow the result columns.
+    fn record_rows(&self, inner: &BranchInner, mut whole: impl Iterator<Item = mysql_async::Value>) -> Result<()> {
+        for layout in &self.accumulator.statement.layouts {
+            let row = layout.types().zip(whole.by_ref()).map(|(ty, wire)| decode(ty, wire)).collect::<Result<Row>>();
+            let row = row.map_err(|e| with_table_name(e, layout))?;
+            let key = layout.table.key_of(&row);
+            // A NULL key means that an outer join found no matching row.
+            if !key.iter().any(atoll_model::Value::is_null) {
+                inner.seen.lock().record_read(key_hash(layout.fragment, &key), Some(row_hash(&row)));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl RowSink for ResultReader {
+    fn push_row(&mut self, row: mysql_async::Row) -> Result<()> {
+        if let Some(inner) = &self.recording_branch {
+            self.record_rows(inner, row.clone().unwrap().into_iter().skip(self.accumulator.statement.types.len()))?;
+        }
+        let row = self.accumulator.decode(row)?;
+        if let Some(batch) = self.accumulator.push(&row)? {
+            self.offered = true;
+            self.buffer.offer(batch, self.accumulator.layout())?;
+        }
+        Ok(())
+    }
+
+    async fn abandoned(&self) {
+        while !self.buffer.state.lock().is_abandoned {
+            self.buffer.consumed.notified().await;
+        }
+    }
+
+    async fn wait_for_room(&mut self, queue: &WaitQueue) -> bool {
+        if !std::mem::take(&mut self.offered) {
+            return true;
+        }
+        loop {
+            {
+                let state = self.buffer.state.lock();
+                if state.is_abandoned {
+                    return false;
+                }
+                let idle = self.idle_since == Some(state.consumed_batches);
+                if state.bytes < PAGE_BYTES || idle && queue.has_waiters() {
+                    return true;
+                }
+            }
+            // The first two futures also complete for events that happened since the check above.
+            tokio::select! {
+                () = self.buffer.consumed.notified() => {}
+                () = queue.waiter_added() => {}
+                () = tokio::time::sleep(CONSUMER_IDLE_TIMEOUT), if queue.has_waiters() => {
+                    self.idle_since = Some(self.buffer.state.lock().consumed_batches);
+                }
+            }
+        }
+    }
+}
+
+/// The consuming end of the read-ahead buffer.
+struct ResultConsumer {
+    buffer: Arc<ReadAheadBuffer>,
+    inner: Arc<BranchInner>,
+}
+
+impl ResultConsumer {
+    async fn next(&self) -> Result<Option<RecordBatch>> {
+        loop {
+            {
+                let mut state = self.buffer.state.lock();
+                if let Some(batch) = state.ready.pop_front() {
+                    state.bytes -= batch.get_array_memory_size();
+                    state.consumed_batches += 1;
+                    drop(state);
+                    self.buffer.consumed.notify_one();
+                    return Ok(Some(batch));
+                }
+                if let Some(end) = state.end.clone() {
+                    return self.inner.record_failure(end).map(|()| None);
+                }
+            }
+            self.buffer.produced.notified().await;
+        }
+    }
+}
+
+impl Drop for ResultConsumer {
+    fn drop(&mut self) {
+        self.buffer.state.lock().is_abandoned = true;
+        self.buffer.consumed.notify_one();
+    }
+}
+
+fn too_large(layout: &Layout) -> Error {
+    Error::new(
+        ErrorKind::OutOfMemory,
+        format!(
+            "cannot buffer more than {} MiB of a query result from table \"{}\"",
+            MAX_BUFFERED >> 20,
+            layout.table.name
+        ),
+    )
+    .detail(
+        "A connection to a MySQL site returns one result at a time. \
+This result had to be buffered so that the connection could run another statement.",
+    )
+    .hint("Select fewer rows or columns, or store the result in a table first.")
+}

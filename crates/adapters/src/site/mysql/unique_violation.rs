@@ -1,0 +1,124 @@
+//! Reports unique violations with the name of the constraint and the duplicate value.
+//!
+//! The server names its index and truncates the values, so the rest is looked up. An index left by a rolled-back change
+//! (see [`super::define`]) must not enforce anything. If it rejects a row, the transaction fails with a retryable error
+//! and the index is dropped.
+
+use super::branch::BranchInner;
+use super::layout::Layout;
+use super::link::Link;
+use super::values::{Params, decode_row};
+use atoll_model::{Error, ErrorKind, Index, IndexId, Result, Row, SqlType, Value, hash_values, text};
+use std::collections::HashMap;
+
+/// The maximum number of rows that one statement looks up.
+const MAX_LOOKUP_ROWS: usize = 500;
+
+/// Converts the server's unique violation for one of `rows` to Atoll's error. Other errors are returned unchanged.
+pub(super) async fn for_written_rows(
+    inner: &BranchInner,
+    link: &Link,
+    layout: &Layout,
+    error: Error,
+    rows: &[&Row],
+) -> Error {
+    if error.kind() != ErrorKind::UniqueViolation {
+        return error;
+    }
+    let site_name = error.constraint_name().unwrap_or_default().to_owned();
+    if layout.adopted {
+        return error.table(&layout.table.name);
+    }
+    match inner.site.is_index_registered(layout.fragment, &site_name).await {
+        Ok(true) => {}
+        Ok(false) => return leftover_index_error(inner, layout, &site_name),
+        Err(error) => return error,
+    }
+    let Some(index) = layout.index_by_site_name(&site_name) else {
+        return leftover_index_error(inner, layout, &site_name);
+    };
+    let name = layout.constraint(index).unwrap_or(site_name);
+    let message = format!("duplicate key value violates unique constraint \"{name}\"");
+    let violation = Error::new(ErrorKind::UniqueViolation, message).constraint(name).table(&layout.table.name);
+    match find_duplicate(link, layout, index, rows).await {
+        Ok(Some(key)) => violation.detail(format!("{key} already exists.")),
+        // Report the violation even if the duplicate value cannot be found.
+        Ok(None) | Err(_) => violation,
+    }
+}
+
+/// Returns the error for a new unique index that existing rows violate.
+pub(super) async fn for_new_index(inner: &BranchInner, layout: &Layout, index: &Index) -> Error {
+    let message = format!("could not create unique index \"{}\"", index.name);
+    let violation = Error::new(ErrorKind::UniqueViolation, message).constraint(&index.name).table(&layout.table.name);
+    let lookup = async {
+        let order = layout.index_positions(Some(index.id))?;
+        let columns = layout.list(&order);
+        let not_null = order.iter().map(|at| format!("{} IS NOT NULL", layout.column(*at))).collect::<Vec<_>>();
+        let sql = format!(
+            "SELECT {columns} FROM {} WHERE {} GROUP BY {columns} HAVING COUNT(*) > 1 LIMIT 1",
+            layout.relation,
+            not_null.join(" AND ")
+        );
+        let rows = inner.site.control("").await?.query(&sql, Params::none()).await?;
+        let types = order.iter().map(|at| layout.ty(*at));
+        rows.into_iter().next().map(|row| Ok(format_key(layout, &order, &decode_row(row, types)?))).transpose()
+    };
+    match lookup.await {
+        Ok::<_, Error>(Some(key)) => violation.detail(format!("{key} is duplicated.")),
+        Ok(None) | Err(_) => violation,
+    }
+}
+
+fn leftover_index_error(inner: &BranchInner, layout: &Layout, site_name: &str) -> Error {
+    inner.leftovers.lock().add_unregistered(layout, site_name);
+    Error::new(
+        ErrorKind::SerializationFailure,
+        format!("an index on table \"{}\" is left over from a schema change that was rolled back", layout.table.name),
+    )
+    .hint("The index is being dropped. Retry the transaction.")
+    .table(&layout.table.name)
+}
+
+/// Finds index values that occur twice in `rows` or already exist in the table, and formats them for the error detail.
+async fn find_duplicate(link: &Link, layout: &Layout, index: Option<IndexId>, rows: &[&Row]) -> Result<Option<String>> {
+    let order = layout.index_positions(index)?;
+    let mut new_values: HashMap<u64, Vec<&Value>> = HashMap::new();
+    for row in rows {
+        let values: Vec<&Value> = order.iter().map(|at| &row[*at]).collect();
+        if values.iter().any(|v| v.is_null()) {
+            continue;
+        }
+        if let Some(values) = new_values.insert(hash_values(&values), values) {
+            return Ok(Some(format_key_values(layout, &order, &values)));
+        }
+    }
+    let types: Vec<&SqlType> = order.iter().map(|at| layout.ty(*at)).collect();
+    let new_values: Vec<Vec<&Value>> = new_values.into_values().collect();
+    for chunk in new_values.chunks(MAX_LOOKUP_ROWS) {
+        let sql = format!(
+            "SELECT {} FROM {} WHERE {} LIMIT 1 {} SKIP LOCKED",
+            layout.list(&order),
+            layout.relation,
+            vec![format!("({})", layout.equality_condition(&order)); chunk.len()].join(" OR "),
+            link.flavor.share_lock_clause()
+        );
+        let params = Params::of(chunk.iter().flat_map(|values| types.iter().copied().zip(values.iter().copied())))?;
+        if let Some(row) = link.query(&sql, params).await?.into_iter().next() {
+            return Ok(Some(format_key(layout, &order, &decode_row(row, types.iter().copied())?)));
+        }
+    }
+    Ok(None)
+}
+
+fn format_key(layout: &Layout, order: &[usize], values: &Row) -> String {
+    format_key_values(layout, order, &values.iter().collect::<Vec<_>>())
+}
+
+/// Formats index values as `Key (a, b)=(1, 2)`.
+fn format_key_values(layout: &Layout, order: &[usize], values: &[&Value]) -> String {
+    let names: Vec<&str> = order.iter().map(|at| layout.table.columns[*at].name.as_str()).collect();
+    let values: Vec<String> =
+        order.iter().zip(values).map(|(at, value)| text::to_text(layout.ty(*at), value)).collect();
+    format!("Key ({})=({})", names.join(", "), values.join(", "))
+}

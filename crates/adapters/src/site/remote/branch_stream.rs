@@ -1,0 +1,373 @@
+//! The client side of an RPC stream. Several tasks can send numbered requests concurrently, and responses may arrive in
+//! any order.
+//!
+//! A stream has no task of its own. Any caller that waits for a response drives the whole stream when it is polled: it
+//! opens the stream, sends queued commands, and routes received frames to their callers. Commands that need no response
+//! are buffered and sent in one message with the next request.
+//!
+//! Invariants: commands arrive in the order in which they were queued. A caller that is not being polled holds nothing
+//! that others need. All pending I/O is stored in the stream and wakes every waiting caller, so a stalled caller blocks
+//! no other.
+
+use super::frames::{Inbox, Outbox};
+use super::peer::Peer;
+use super::wire::{self, BranchStatus, Command, Greeting, Notification, Request, StreamHeader, WINDOW};
+use atoll_model::{Error, ErrorKind, Result, SiteId};
+use atoll_ports::site::BranchOptions;
+use atoll_ports::transport::RpcStream;
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use std::collections::{HashMap, VecDeque};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+
+/// A multiplexed RPC stream to a node.
+pub(super) struct BranchStream {
+    peer: Arc<Peer>,
+    state: Mutex<State>,
+    waiting: Arc<WakerSet>,
+    /// Wakes all waiting callers.
+    waker: Waker,
+}
+
+struct State {
+    out: Outbox,
+    stream_state: StreamState,
+    /// The number of the next request.
+    next: u64,
+    /// The frames received for each pending request, by request number.
+    responses: HashMap<u64, VecDeque<Bytes>>,
+    greeting: Option<Greeting>,
+    blocked: Vec<u64>,
+}
+
+enum StreamState {
+    /// Nothing has been sent to the node.
+    New,
+    /// The stream is being opened with its first message.
+    Opening(BoxFuture<'static, Result<RpcStream>>),
+    Established(Established),
+    /// The stream is closed, for the given reason.
+    Closed(Error),
+}
+
+struct Established {
+    rpc: RpcStream,
+    inbox: Inbox,
+    /// A send that is waiting for buffer space.
+    sending: Option<BoxFuture<'static, Result<()>>>,
+}
+
+/// The response to a request.
+pub(super) struct BranchResponse<T> {
+    /// The request's number.
+    pub(super) number: u64,
+    /// The state of the branch at the time of the response.
+    pub(super) standing: BranchStatus,
+    pub(super) outcome: Result<T>,
+}
+
+impl BranchStream {
+    /// Creates a stream. It is opened when the first request is sent.
+    ///
+    /// # Errors
+    /// Fails if the opening frame cannot be encoded.
+    pub(super) fn new(peer: Arc<Peer>, site: SiteId, options: BranchOptions) -> Result<Arc<BranchStream>> {
+        let mut out = Outbox::default();
+        out.frame(|to| {
+            wire::write(&peer.sender, to)?;
+            wire::write(&StreamHeader { site, options }, to)
+        })?;
+        let state = State {
+            out,
+            stream_state: StreamState::New,
+            next: wire::NOTIFICATION_NUMBER + 1,
+            responses: HashMap::new(),
+            greeting: None,
+            blocked: vec![],
+        };
+        let waiting = Arc::new(WakerSet::default());
+        let waker = waiting.clone().into();
+        let stream = Arc::new(BranchStream { peer, state: Mutex::new(state), waiting, waker });
+        stream.peer.register_stream(&stream);
+        Ok(stream)
+    }
+
+    /// Queues a command that has no response, and returns the number of the next request. The command is discarded if
+    /// the stream is closed.
+    pub(super) fn send_command(&self, command: &Command<'_>) -> u64 {
+        let mut state = self.state.lock();
+        if !matches!(state.stream_state, StreamState::Closed(_))
+            && let Err(error) = state.out.frame(|to| wire::write(command, to))
+        {
+            self.end(&mut state, error);
+        }
+        state.next
+    }
+
+    /// Sends a request and waits for its response.
+    ///
+    /// # Errors
+    /// The reason why the stream was closed. The outcome of the request is then unknown.
+    pub(super) async fn call<T: DeserializeOwned>(&self, request: Request<'_>) -> Result<BranchResponse<T>> {
+        let mut pending = PendingRequest { line: self, number: self.enqueue_request(request)?, is_complete: false };
+        let response = self.next_response(pending.number).await?;
+        pending.is_complete = true;
+        let mut bytes = &response[..];
+        let standing = wire::read(&mut bytes)?;
+        Ok(BranchResponse { number: pending.number, standing, outcome: wire::read(&mut bytes)? })
+    }
+
+    /// Queues a request and returns its number. It is sent as soon as any caller waits for a response.
+    ///
+    /// # Errors
+    /// The reason why the stream was closed, or an encoding error.
+    pub(super) fn enqueue_request(&self, request: Request<'_>) -> Result<u64> {
+        let mut state = self.state.lock();
+        if let StreamState::Closed(reason) = &state.stream_state {
+            return Err(reason.clone());
+        }
+        let number = state.next;
+        state.out.frame(|to| wire::write(&Command::Request(number, request), to))?;
+        state.next += 1;
+        state.responses.insert(number, VecDeque::new());
+        Ok(number)
+    }
+
+    /// Waits for the next response frame of a request.
+    ///
+    /// # Errors
+    /// The reason why the stream was closed.
+    pub(super) async fn next_response(&self, number: u64) -> Result<Bytes> {
+        poll_fn(|context| {
+            let state = &mut *self.state.lock();
+            if let Some(known) = state.take_response(number) {
+                return Poll::Ready(known);
+            }
+            self.waiting.register(context.waker());
+            self.advance(state);
+            state.take_response(number).map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+
+    /// Stops waiting for a request, and cancels it if it has not completed.
+    pub(super) fn release_request(&self, number: u64, is_complete: bool) {
+        let state = &mut *self.state.lock();
+        state.responses.remove(&number);
+        // The reported blockers would not be updated until a caller waits again.
+        state.blocked.clear();
+        if is_complete || matches!(state.stream_state, StreamState::Closed(_)) {
+            return;
+        }
+        // Encoding a frame this small cannot fail.
+        let _ = state.out.frame(|to| wire::write(&Command::Cancel(number), to));
+        // Try to send the cancellation now, because other transactions may be waiting for this request's locks.
+        if !matches!(state.stream_state, StreamState::New) {
+            self.advance(state);
+        }
+    }
+
+    /// Closes the stream. The server rolls the branch back unless it is prepared or committed.
+    pub(super) fn close(&self, reason: Error) {
+        self.end(&mut self.state.lock(), reason);
+    }
+
+    /// Closes the stream of a branch that holds locks. The rollback is tracked until the server closes its side, which
+    /// means that the locks are released.
+    pub(super) fn close_with_locks(&self, reason: Error) {
+        let mut state = self.state.lock();
+        if matches!(state.stream_state, StreamState::Closed(_)) {
+            return;
+        }
+        if let StreamState::Established(open) = std::mem::replace(&mut state.stream_state, StreamState::Closed(reason))
+        {
+            let mut incoming = open.rpc.incoming;
+            self.peer.rollbacks.begin().hold_until(async move { while let Some(Ok(_)) = incoming.next().await {} });
+        }
+        self.waiting.wake_by_ref();
+    }
+
+    /// Returns the reason if the stream is closed.
+    pub(super) fn close_reason(&self) -> Option<Error> {
+        match &self.state.lock().stream_state {
+            StreamState::Closed(reason) => Some(reason.clone()),
+            _ => None,
+        }
+    }
+
+    /// Returns true unless the stream is closed. Polls it first, because a close by the server is noticed only then.
+    pub(super) fn is_usable(&self) -> bool {
+        let state = &mut *self.state.lock();
+        if matches!(state.stream_state, StreamState::Established(_)) {
+            self.advance(state);
+        }
+        !matches!(state.stream_state, StreamState::Closed(_))
+    }
+
+    /// Returns true if no request has been queued yet.
+    pub(super) fn is_new(&self) -> bool {
+        self.state.lock().next == wire::NOTIFICATION_NUMBER + 1
+    }
+
+    /// Returns the server's greeting, if it has arrived.
+    pub(super) fn greeting(&self) -> Option<Greeting> {
+        self.state.lock().greeting
+    }
+
+    /// Returns the lock owners that the branch is waiting for, as last reported.
+    pub(super) fn blocked(&self) -> Vec<u64> {
+        self.state.lock().blocked.clone()
+    }
+
+    fn end(&self, state: &mut State, reason: Error) {
+        if !matches!(state.stream_state, StreamState::Closed(_)) {
+            state.stream_state = StreamState::Closed(reason);
+            self.waiting.wake_by_ref();
+        }
+    }
+
+    /// Makes as much progress as possible without blocking.
+    fn advance(&self, state: &mut State) {
+        let context = &mut Context::from_waker(&self.waker);
+        if matches!(state.stream_state, StreamState::New)
+            && let Some(opening) = state.out.message()
+        {
+            let peer = self.peer.clone();
+            state.stream_state = StreamState::Opening(async move { peer.open_stream(opening).await }.boxed());
+        }
+        if let StreamState::Opening(beginning) = &mut state.stream_state {
+            match beginning.as_mut().poll(context) {
+                Poll::Pending => return,
+                Poll::Ready(Err(error)) => return self.end(state, error),
+                Poll::Ready(Ok(rpc)) => {
+                    state.out.mark_sent();
+                    state.stream_state =
+                        StreamState::Established(Established { rpc, inbox: Inbox::default(), sending: None });
+                }
+            }
+        }
+        if let Err(error) = self.exchange(state, context) {
+            if error.kind() == ErrorKind::SiteUnavailable {
+                self.peer.request_probe();
+            }
+            self.end(state, error);
+        }
+    }
+
+    /// Sends queued commands and reads received frames without blocking.
+    fn exchange(&self, state: &mut State, context: &mut Context<'_>) -> Result<()> {
+        let State { out, stream_state: StreamState::Established(open), responses, greeting, blocked, .. } = state
+        else {
+            return Ok(());
+        };
+        open.send(out, context);
+        while let Poll::Ready(next) = open.rpc.incoming.poll_next(context) {
+            let mut message =
+                next.unwrap_or_else(|| Err(self.peer.unavailable("the node closed the transaction's stream")))?;
+            while let Some(frame) = open.inbox.frame(&mut message)? {
+                let mut rest = &frame[..];
+                let number: u64 = wire::read(&mut rest)?;
+                if number != wire::NOTIFICATION_NUMBER {
+                    // Discard the responses to cancelled requests.
+                    let Some(queue) = responses.get_mut(&number) else { continue };
+                    if queue.len() > WINDOW as usize {
+                        return Err(wire::malformed_message(&"more batches than the flow control window allows"));
+                    }
+                    queue.push_back(frame.slice(frame.len() - rest.len()..));
+                    continue;
+                }
+                match wire::read(&mut rest)? {
+                    Notification::Greeting(received) => {
+                        self.peer.record_process_id(received.process_id);
+                        *greeting = Some(received);
+                    }
+                    Notification::Blocked(owners) => *blocked = owners,
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl State {
+    /// Takes the next frame for a request, or returns the reason why none will arrive.
+    fn take_response(&mut self, number: u64) -> Option<Result<Bytes>> {
+        // Frames received before the stream was closed are still delivered.
+        let response = self.responses.get_mut(&number).and_then(VecDeque::pop_front);
+        match (response, &self.stream_state) {
+            (Some(response), _) => Some(Ok(response)),
+            (None, StreamState::Closed(reason)) => Some(Err(reason.clone())),
+            (None, _) => None,
+        }
+    }
+}
+
+impl Established {
+    /// Sends as many messages as there is room for. The cause of a send failure arrives on the incoming side.
+    fn send(&mut self, out: &mut Outbox, context: &mut Context<'_>) {
+        loop {
+            let sent = match &mut self.sending {
+                Some(sending) => sending.as_mut().poll(context),
+                None => {
+                    let Some(message) = out.message() else { return };
+                    let outgoing = self.rpc.outgoing.clone();
+                    match outgoing.send(message.clone()).now_or_never() {
+                        Some(sent) => Poll::Ready(sent),
+                        None => {
+                            self.sending = Some(async move { outgoing.send(message).await }.boxed());
+                            continue;
+                        }
+                    }
+                }
+            };
+            let Poll::Ready(sent) = sent else { return };
+            self.sending = None;
+            if sent.is_err() {
+                return;
+            }
+            out.mark_sent();
+        }
+    }
+}
+
+/// The wakers of all callers that are waiting on a stream.
+#[derive(Default)]
+struct WakerSet(Mutex<Vec<Waker>>);
+
+impl WakerSet {
+    fn register(&self, waker: &Waker) {
+        let mut all = self.0.lock();
+        if !all.iter().any(|known| known.will_wake(waker)) {
+            all.push(waker.clone());
+        }
+    }
+}
+
+impl Wake for WakerSet {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        let all = std::mem::take(&mut *self.0.lock());
+        all.into_iter().for_each(Waker::wake);
+    }
+}
+
+/// Guard for a pending request. Dropping it cancels the request unless it has completed.
+struct PendingRequest<'a> {
+    line: &'a BranchStream,
+    number: u64,
+    is_complete: bool,
+}
+
+impl Drop for PendingRequest<'_> {
+    fn drop(&mut self) {
+        self.line.release_request(self.number, self.is_complete);
+    }
+}

@@ -1,0 +1,248 @@
+//! The server side of a branch's RPC stream.
+//!
+//! Commands are started in order. Most complete immediately, and their responses are sent together with those to the
+//! rest of the message. A command that has to wait for locks or the disk continues concurrently with later commands.
+//!
+//! Invariant: when the stream ends for any reason, the branch and its pending calls are dropped, which rolls it back. A
+//! commit or prepare in progress completes first.
+
+use super::Server;
+use super::requests::{self, ResponseBody};
+use super::scan::{self, ScanChunk, ScanTask};
+use crate::site::remote::frames::{Inbox, Outbox};
+use crate::site::remote::wire::{
+    self, BranchStatus, Command, Greeting, NO_BRANCH, Notification, Request, SenderHeader, StreamHeader,
+};
+use atoll_model::Result;
+use atoll_ports::site::Branch;
+use atoll_ports::transport::RpcStream;
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::{AbortHandle, Abortable, Aborted, BoxFuture, abortable};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// The interval between reports of the lock owners that the branch is waiting for.
+const BLOCKER_REPORT_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The maximum number of batches queued for sending, across all scans.
+const MAX_QUEUED_BATCHES: usize = 4;
+
+/// A request that runs concurrently with later ones.
+type Call = Abortable<BoxFuture<'static, (u64, Result<ResponseBody>)>>;
+
+/// The server's state for one stream.
+pub(super) struct StreamSession {
+    server: Arc<Server>,
+    /// The client's epoch and incarnation.
+    sender: SenderHeader,
+    opening: StreamHeader,
+    /// Started by the first command that needs it.
+    branch: Option<Arc<dyn Branch>>,
+    /// The branch's savepoint ids, indexed by the client's savepoint number.
+    savepoints: Vec<u64>,
+    calls: FuturesUnordered<Call>,
+    abort_handles: HashMap<u64, AbortHandle>,
+    scans: HashMap<u64, ScanTask>,
+    /// The channel through which scan tasks deliver their frames.
+    batch_sender: mpsc::Sender<ScanChunk>,
+    batches: mpsc::Receiver<ScanChunk>,
+    /// The blocking lock owners last reported to the client.
+    blocked: Vec<u64>,
+    out: Outbox,
+}
+
+impl StreamSession {
+    /// Parses the first frame of a stream, and returns the rest of the message too.
+    pub(super) fn open(server: &Arc<Server>, mut message: Bytes) -> Result<(SenderHeader, StreamSession, Bytes)> {
+        let first = Inbox::default()
+            .frame(&mut message)?
+            .ok_or_else(|| wire::malformed_message(&"the opening frame is missing"))?;
+        let mut first = &first[..];
+        let sender: SenderHeader = wire::read(&mut first)?;
+        sender.check()?;
+        let (batch_sender, batches) = mpsc::channel(MAX_QUEUED_BATCHES);
+        let session = StreamSession {
+            server: server.clone(),
+            sender,
+            opening: wire::read(&mut first)?,
+            branch: None,
+            savepoints: vec![],
+            calls: FuturesUnordered::new(),
+            abort_handles: HashMap::new(),
+            scans: HashMap::new(),
+            batch_sender,
+            batches,
+            blocked: vec![],
+            out: Outbox::default(),
+        };
+        Ok((sender, session, message))
+    }
+
+    /// Returns true if this is a shared stream, which has no branch.
+    pub(super) fn is_shared(&self) -> bool {
+        self.opening.site == NO_BRANCH
+    }
+
+    /// Executes the client's commands until it closes the stream.
+    pub(super) async fn serve(mut self, mut message: Bytes, conversation: RpcStream) -> Result<()> {
+        let RpcStream { outgoing, mut incoming } = conversation;
+        let mut inbox = Inbox::default();
+        self.server.record_use();
+        loop {
+            while let Some(frame) = inbox.frame(&mut message)? {
+                self.execute(wire::read(&mut &frame[..])?).await?;
+            }
+            while let Some(message) = self.out.message() {
+                if outgoing.send(message).await.is_err() {
+                    return Ok(());
+                }
+                self.out.mark_sent();
+            }
+            tokio::select! {
+                biased;
+                next = incoming.next() => match next {
+                    Some(next) => {
+                        message = next?;
+                        self.server.record_use();
+                    }
+                    None => return Ok(()),
+                },
+                Some(ended) = self.calls.next(), if !self.calls.is_empty() => self.finish_call(ended)?,
+                Some(chunk) = self.batches.recv() => {
+                    self.out.append(chunk.frames);
+                    if let Some(number) = chunk.last_of {
+                        self.scans.remove(&number);
+                    }
+                }
+                () = async { tokio::time::sleep(BLOCKER_REPORT_INTERVAL).await }, if !self.calls.is_empty() => self.report_blockers()?,
+            }
+        }
+    }
+
+    async fn execute(&mut self, command: Command<'static>) -> Result<()> {
+        match command {
+            Command::BeginStatement => self.branch().await?.begin_statement(),
+            Command::Savepoint => {
+                let mark = self.branch().await?.savepoint();
+                self.savepoints.push(mark);
+            }
+            Command::RollbackTo(at) => {
+                let branch = self.branch().await?;
+                if let Some(mark) = usize::try_from(at).ok().and_then(|at| self.savepoints.get(at)) {
+                    branch.rollback_to(*mark);
+                }
+            }
+            Command::Cancel(number) => {
+                self.scans.remove(&number);
+                if let Some(call) = self.abort_handles.remove(&number) {
+                    call.abort();
+                }
+            }
+            Command::Credit(number, batches) => {
+                if let Some(scan) = self.scans.get(&number) {
+                    scan.add_credit(batches);
+                }
+            }
+            Command::Request(number, Request::Scan(at, request)) => {
+                let branch = self.branch().await?;
+                let size = request.batch_size;
+                let stream = self.server.definitions.replica(at).and_then(|at| branch.scan(&at, request));
+                if let Some(scan) = scan::begin(number, stream, size, &mut self.out, &self.batch_sender)? {
+                    self.scans.insert(number, scan);
+                }
+            }
+            Command::Request(number, Request::Query(query)) => {
+                let branch = self.branch().await?;
+                let server = &self.server;
+                // Wait until the query has started, because later commands may write.
+                let stream = match query.map_replicas(|at| server.definitions.replica(at)) {
+                    Ok(query) => server.host.query(&branch, query).await,
+                    Err(error) => Err(error),
+                };
+                if let Some(scan) = scan::spawn_query(number, stream, &mut self.out, &self.batch_sender)? {
+                    self.scans.insert(number, scan);
+                }
+            }
+            Command::Request(number, Request::Site(question)) => {
+                let response = requests::handle_site_request(self.server.clone(), self.sender, question);
+                self.call(number, response.map(move |response| (number, response)).boxed())?;
+            }
+            Command::Request(number, request) => {
+                let response = requests::handle_branch_request(
+                    self.server.clone(),
+                    self.sender.incarnation,
+                    self.branch().await?,
+                    request,
+                );
+                self.call(number, response.map(move |response| (number, response)).boxed())?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn branch(&mut self) -> Result<Arc<dyn Branch>> {
+        if let Some(branch) = &self.branch {
+            return Ok(branch.clone());
+        }
+        let branch = self.server.host.site(self.opening.site, self.sender.epoch)?.begin(self.opening.options).await?;
+        self.notify(&Notification::Greeting(Greeting {
+            process_id: self.server.process_id,
+            owner: branch.lock_owner(),
+        }))?;
+        self.branch = Some(branch.clone());
+        Ok(branch)
+    }
+
+    /// Responds immediately if the call completes without waiting. Otherwise runs it concurrently.
+    fn call(&mut self, number: u64, mut call: BoxFuture<'static, (u64, Result<ResponseBody>)>) -> Result<()> {
+        if let Some((_, response)) = (&mut call).now_or_never() {
+            return self.respond(number, &response);
+        }
+        let (call, handle) = abortable(call);
+        self.abort_handles.insert(number, handle);
+        self.calls.push(call);
+        Ok(())
+    }
+
+    fn finish_call(&mut self, ended: Result<(u64, Result<ResponseBody>), Aborted>) -> Result<()> {
+        // A cancelled request gets no response.
+        if let Ok((number, response)) = ended {
+            self.abort_handles.remove(&number);
+            self.respond(number, &response)?;
+        }
+        self.report_blockers()
+    }
+
+    fn respond(&mut self, number: u64, response: &Result<ResponseBody>) -> Result<()> {
+        let standing = match &self.branch {
+            Some(branch) => BranchStatus { writes: branch.has_writes(), locks: branch.has_locks() },
+            None => BranchStatus::default(),
+        };
+        self.out.frame(|to| {
+            wire::write(&number, to)?;
+            wire::write(&standing, to)?;
+            wire::write(response, to)
+        })
+    }
+
+    fn report_blockers(&mut self) -> Result<()> {
+        let blocked = self.branch.as_ref().map(|branch| branch.blocked_by()).unwrap_or_default();
+        if blocked == self.blocked {
+            return Ok(());
+        }
+        self.notify(&Notification::Blocked(blocked.clone()))?;
+        self.blocked = blocked;
+        Ok(())
+    }
+
+    fn notify(&mut self, notification: &Notification) -> Result<()> {
+        self.out.frame(|to| {
+            wire::write(&wire::NOTIFICATION_NUMBER, to)?;
+            wire::write(notification, to)
+        })
+    }
+}

@@ -1,0 +1,58 @@
+//! Starts a local three-node cluster, and provides helpers to query and wait for servers.
+
+use std::time::{Duration, Instant};
+
+use atoll_cli::free_port::free_port;
+
+use super::servers::Server;
+use super::{BenchError, unexpected};
+
+/// Timeout for the servers' background work, such as joining or failover.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The site names of the three nodes.
+pub const NODE_SITES: [&str; 3] = ["main", "node2", "node3"];
+
+/// Retries `attempt` until it succeeds or the timeout expires.
+pub async fn retry_until_ok<T>(mut attempt: impl AsyncFnMut() -> Result<T, BenchError>) -> Result<T, BenchError> {
+    let started = Instant::now();
+    loop {
+        match attempt().await {
+            Err(_) if started.elapsed() < WAIT_TIMEOUT => tokio::time::sleep(Duration::from_millis(50)).await,
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Runs a query and returns the first value of each row.
+pub async fn query_values(server: &Server, sql: &str) -> Result<Vec<String>, BenchError> {
+    let mut client = server.target.connect().await?;
+    let rows = client.query(sql).await?.rows;
+    client.close().await;
+    Ok(rows.iter().map(|row| row.get(0).unwrap_or_default().into_owned()).collect())
+}
+
+/// Fails unless a query returns the count `expected`.
+pub async fn check_count(server: &Server, sql: &str, expected: usize) -> Result<(), BenchError> {
+    let found = query_values(server, sql).await?.concat();
+    if found == expected.to_string() {
+        Ok(())
+    } else {
+        Err(unexpected(format!("{sql}: expected {expected}, found {found}")))
+    }
+}
+
+/// Starts a cluster of three nodes, which share `memory` bytes.
+pub async fn nodes(memory: u64) -> Result<Vec<Server>, BenchError> {
+    let (mut nodes, first) = (vec![], format!("127.0.0.1:{}", free_port()?));
+    let share = (memory / NODE_SITES.len() as u64).to_string();
+    for id in 1..=NODE_SITES.len() {
+        let (number, own) = (id.to_string(), format!("127.0.0.1:{}", free_port()?));
+        let address_flags: &[&str] = if id == 1 { &[&first] } else { &[&own, "--join", &first] };
+        let flags: &[&str] = &["--limits-total-memory", &share, "--node-id", &number, "--cluster-addr"];
+        nodes.push(Server::atoll_with(&[flags, address_flags].concat()).await?);
+    }
+    for node in &nodes {
+        retry_until_ok(async || check_count(node, "SELECT count(*) FROM atoll.sites", NODE_SITES.len()).await).await?;
+    }
+    Ok(nodes)
+}

@@ -1,0 +1,63 @@
+//! Helpers that run SQL in tests and panic on an unexpected outcome.
+
+use crate::server::Server;
+use crate::wire::{Client, Error};
+use std::time::{Duration, Instant};
+
+/// Connects to a server.
+///
+/// # Panics
+/// If the connection fails.
+pub fn connect(server: &dyn Server) -> Client {
+    server.connect().unwrap_or_else(|e| panic!("could not connect: {e}"))
+}
+
+/// Runs a statement.
+///
+/// # Panics
+/// If it fails.
+pub fn run(client: &mut Client, sql: &str) {
+    client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
+}
+
+/// Returns the rows of a query, with values separated by commas and NULL shown as `-`.
+///
+/// # Panics
+/// If it fails.
+pub fn rows(client: &mut Client, sql: &str) -> Vec<String> {
+    let reply = client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
+    let shown = |row: &Vec<Option<String>>| {
+        row.iter().map(|value| value.as_deref().unwrap_or("-").to_owned()).collect::<Vec<_>>().join(",")
+    };
+    reply.rows.iter().map(shown).collect()
+}
+
+/// Runs a statement that must fail, and returns the SQLSTATE and message.
+///
+/// # Panics
+/// If it does not fail with an SQL error.
+pub fn expect_sql_error(client: &mut Client, sql: &str) -> (String, String) {
+    match client.query(sql) {
+        Err(Error::Sql { sqlstate, message }) => (sqlstate, message),
+        other => panic!("{sql}: {other:?}"),
+    }
+}
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Repeats a query until it returns `expected`.
+///
+/// # Panics
+/// If that does not happen within a minute.
+#[track_caller]
+pub fn await_query_result(client: &mut Client, query: &str, expected: &[&str]) {
+    let started = Instant::now();
+    loop {
+        let found = rows(client, query);
+        if found == expected {
+            return;
+        }
+        assert!(started.elapsed() < WAIT_TIMEOUT, "{query}: found {found:?}, expected {expected:?}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}

@@ -1,0 +1,217 @@
+//! Validates foreign keys and determines whether the rows that they connect are co-located.
+//!
+//! Invariant: rows that are reported as co-located stay co-located under any write, as long as the tables'
+//! fragmentation is unchanged. Other foreign keys are enforced too, but checking them may involve more fragments.
+
+use super::create::duplicate_constraint_error;
+use super::{limits, names};
+use crate::catalog::{Catalog, Deferral, ForeignKey, NewForeignKey, NewIndex, ReferentialAction, Table};
+use crate::{ColumnId, Error, ErrorKind, Fragmentation, RelationId, Result};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The function of a row's columns that determines its fragment. Rows with equal locations are co-located.
+#[derive(PartialEq)]
+enum RowLocation {
+    /// The table's only fragment.
+    Only(RelationId),
+    /// The fragment to which this relation's fragmentation maps the values of these columns.
+    Rule(RelationId, Vec<ColumnId>),
+    /// The fragment of the `parent` row whose `parent_column` equals this row's `column`.
+    Row { parent: RelationId, parent_column: ColumnId, column: ColumnId },
+}
+
+impl Catalog {
+    /// Validates a foreign key of `child` and resolves its names. `child` need not be in the catalog yet.
+    pub(super) fn bind_foreign_key(&self, child: &Table, new: &NewForeignKey) -> Result<ForeignKey> {
+        limits::check(
+            "constraints on a table",
+            child.checks.len() + child.foreign_keys.len(),
+            limits::MAX_CONSTRAINTS,
+        )?;
+        let no_column = |name: &str| {
+            Error::new(
+                ErrorKind::UndefinedColumn,
+                format!("column \"{name}\" referenced in foreign key constraint does not exist"),
+            )
+        };
+        let columns = child.bind(&new.columns, no_column)?;
+        let stored = if new.parent == child.name { None } else { Some(self.table_named(&new.parent)?) };
+        let parent = stored.as_deref().unwrap_or(child);
+        let parent_columns = if new.parent_columns.is_empty() {
+            if parent.has_hidden_key() {
+                return Err(Error::new(
+                    ErrorKind::UndefinedObject,
+                    format!("there is no primary key for referenced table \"{}\"", parent.name),
+                ));
+            }
+            parent.key.clone()
+        } else {
+            parent.bind(&new.parent_columns, no_column)?
+        };
+        if columns.len() != parent_columns.len() {
+            return Err(Error::new(
+                ErrorKind::InvalidForeignKey,
+                "number of referencing and referenced columns for foreign key disagree",
+            ));
+        }
+        // Compared as sets: the order of a unique index's columns does not matter.
+        let wanted: BTreeSet<_> = parent_columns.iter().collect();
+        let matches = |key: &[ColumnId]| key.len() == parent_columns.len() && key.iter().all(|c| wanted.contains(c));
+        let keyed = !parent.has_hidden_key() && matches(&parent.key);
+        if !keyed && !parent.indexes.iter().any(|i| i.unique && matches(&i.columns)) {
+            return Err(Error::new(
+                ErrorKind::InvalidForeignKey,
+                format!("there is no unique constraint matching given keys for referenced table \"{}\"", parent.name),
+            ));
+        }
+        let name = match &new.name {
+            Some(name) => {
+                names::check(name)?;
+                if child.has_constraint(name) {
+                    return Err(duplicate_constraint_error(child, name));
+                }
+                name.clone()
+            }
+            None => names::choose(
+                &child.name,
+                &names::join_column_names(new.columns.iter().map(String::as_str)),
+                "fkey",
+                |name| child.has_constraint(name),
+            ),
+        };
+        for (c, p) in columns.iter().zip(&parent_columns) {
+            let (Some(c), Some(p)) =
+                (child.columns.iter().find(|x| x.id == *c), parent.columns.iter().find(|x| x.id == *p))
+            else {
+                continue;
+            };
+            if c.ty.arrow() != p.ty.arrow() {
+                return Err(Error::new(
+                    ErrorKind::DatatypeMismatch,
+                    format!("foreign key constraint \"{name}\" cannot be implemented"),
+                )
+                .detail(format!(
+                    "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",
+                    c.name, p.name, c.ty, p.ty
+                )));
+            }
+        }
+        let set_null = [new.on_delete, new.on_update].contains(&ReferentialAction::SetNull);
+        if set_null && let Some(c) = child.columns.iter().find(|c| c.not_null && columns.contains(&c.id)) {
+            return Err(Error::new(
+                ErrorKind::InvalidForeignKey,
+                format!("cannot use ON DELETE or ON UPDATE SET NULL because column \"{}\" is NOT NULL", c.name),
+            ));
+        }
+        Ok(ForeignKey {
+            name,
+            columns,
+            parent: parent.id,
+            parent_columns,
+            on_delete: new.on_delete,
+            on_update: new.on_update,
+            deferral: new.deferral,
+        })
+    }
+
+    /// Returns true if a child row and the parent row that it references are always in corresponding fragments. Such
+    /// fragments have the same position in their tables and are on the same sites.
+    pub fn is_foreign_key_co_located(&self, child: &Table, parent: &Table, key: &ForeignKey) -> bool {
+        let paired =
+            |c: ColumnId, p: ColumnId| key.columns.iter().zip(&key.parent_columns).any(|(a, b)| (*a, *b) == (c, p));
+        let (child_location, parent_location) = (self.location(child), self.location(parent));
+        if let RowLocation::Row { parent: of, parent_column, column } = child_location
+            && of == parent.id
+            && paired(column, parent_column)
+        {
+            return true;
+        }
+        if let RowLocation::Row { parent: of, parent_column, column } = parent_location
+            && of == child.id
+            && paired(parent_column, column)
+        {
+            return true;
+        }
+        match (child_location, parent_location) {
+            (RowLocation::Rule(a, cs), RowLocation::Rule(b, ps)) => {
+                // Each table distributes the rows of a salted key by its own primary key.
+                a == b
+                    && !child.fragments.are_salted()
+                    && cs.len() == ps.len()
+                    && cs.iter().zip(&ps).all(|(c, p)| paired(*c, *p))
+            }
+            (
+                RowLocation::Row { parent: a, parent_column: x, column: c },
+                RowLocation::Row { parent: b, parent_column: y, column: p },
+            ) => a == b && x == y && paired(c, p),
+            (RowLocation::Only(a), RowLocation::Only(b)) => a == b,
+            _ => false,
+        }
+    }
+
+    /// Returns the rule that determines which fragment stores a row of `table`.
+    fn location(&self, table: &Table) -> RowLocation {
+        match &table.fragmentation {
+            Fragmentation::None => RowLocation::Only(table.id),
+            Fragmentation::List(c) => RowLocation::Rule(table.id, vec![*c]),
+            Fragmentation::Range(cs) | Fragmentation::Hash(cs) => RowLocation::Rule(table.id, cs.clone()),
+            Fragmentation::Derived { parent, column, parent_column, direct: false } => {
+                RowLocation::Row { parent: *parent, parent_column: *parent_column, column: *column }
+            }
+            // The parent's rule applies directly to this column. Follow the chain up to the table that defines the
+            // rule.
+            Fragmentation::Derived { parent, column, .. } => match self.tables.get(parent).map(|p| self.location(p)) {
+                Some(RowLocation::Rule(root, _)) => RowLocation::Rule(root, vec![*column]),
+                _ => RowLocation::Only(*parent),
+            },
+        }
+    }
+
+    /// Returns the foreign keys that reference `parent`, each with its referencing table.
+    pub(super) fn references_to(&self, parent: RelationId) -> impl Iterator<Item = (&Arc<Table>, &ForeignKey)> {
+        self.tables
+            .values()
+            .flat_map(move |t| t.foreign_keys.iter().filter(move |k| k.parent == parent).map(move |k| (t, k)))
+    }
+
+    /// Adds the index and foreign key that an indirectly derived table needs, unless they are already declared. The
+    /// foreign key prevents the deletion of referenced parent rows, and the index makes that check fast.
+    pub(super) fn add_derivation_constraints(&mut self, table: &mut Table) -> Result<()> {
+        let Fragmentation::Derived { parent, column, parent_column, direct: false } = table.fragmentation else {
+            return Ok(());
+        };
+        let child_column = table.column_names(&[column]).concat();
+        if table.key.first() != Some(&column) && !table.indexes.iter().any(|i| i.columns.first() == Some(&column)) {
+            let index = NewIndex { name: None, columns: vec![child_column.clone()], unique: false, constraint: false };
+            self.add_index(table, &index)?;
+        }
+        let declared =
+            |k: &ForeignKey| k.parent == parent && k.columns == [column] && k.parent_columns == [parent_column];
+        if table.foreign_keys.iter().any(declared) {
+            return Ok(());
+        }
+        let Some(stored) = self.tables.get(&parent) else { return Ok(()) };
+        let key = NewForeignKey {
+            name: None,
+            columns: vec![child_column],
+            parent: stored.name.clone(),
+            parent_columns: stored.column_names(&[parent_column]).into_iter().map(String::from).collect(),
+            on_delete: ReferentialAction::NoAction,
+            on_update: ReferentialAction::NoAction,
+            deferral: Deferral::Never,
+        };
+        let key = self.bind_foreign_key(table, &key)?;
+        table.foreign_keys.push(key);
+        Ok(())
+    }
+}
+
+/// Returns true if `key` is the foreign key on which the table's derived fragmentation depends.
+pub(super) fn is_derivation_key(table: &Table, key: &ForeignKey) -> bool {
+    matches!(
+        table.fragmentation,
+        Fragmentation::Derived { parent, column, parent_column, direct: false }
+            if key.parent == parent && key.columns == [column] && key.parent_columns == [parent_column]
+    )
+}

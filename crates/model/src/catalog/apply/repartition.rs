@@ -1,0 +1,184 @@
+//! Applies the steps of a repartition (a split or merge) to all co-located tables.
+//!
+//! Invariant: target fragments are built from the table definitions as of the start of the repartition. Any other
+//! change to one of these tables aborts it.
+
+use super::limits;
+use super::repartition_plan::{RepartitionPlan, prerequisite_error};
+use crate::catalog::{Catalog, Fragment, NamedObject, Repartition, RepartitionStep, Table};
+use crate::{Error, FragmentBounds, FragmentId, Fragmentation, RelationId, Result, SYSTEM_SCHEMA};
+use std::sync::Arc;
+
+impl Catalog {
+    /// Returns the table that determines the placement of `table`: the root of its derivation chain, which may be
+    /// `table` itself.
+    pub fn root_of<'a>(&'a self, mut table: &'a Arc<Table>) -> &'a Arc<Table> {
+        while let Fragmentation::Derived { parent, .. } = &table.fragmentation
+            && let Some(parent) = self.tables.get(parent)
+        {
+            table = parent;
+        }
+        table
+    }
+
+    /// Returns the tables identified by [`Catalog::co_located`], with each parent before its children.
+    pub fn co_located_tables(&self, table: RelationId) -> Vec<Arc<Table>> {
+        self.co_located(table).iter().filter_map(|id| self.tables.get(id)).cloned().collect()
+    }
+
+    /// Returns true if the catalog uses `auto_split`, a salted key or an ongoing repartition, which older releases
+    /// would misread.
+    pub fn uses_repartitioning(&self) -> bool {
+        self.tables.values().any(|t| t.splitting.auto || t.splitting.succession.is_some() || t.fragments.are_salted())
+    }
+
+    pub(super) fn apply_repartition_step(&mut self, table: &str, step: &RepartitionStep) -> Result<()> {
+        let named = self.table_named(table)?;
+        let root = self.root_of(&named).clone();
+        match (step, &root.splitting.succession) {
+            (RepartitionStep::Begin { reshape, by_load, down }, None) => {
+                self.check_may_be_split(&root)?;
+                if root.fragments.iter().any(|f| !f.joining.is_empty() || !f.behind.is_empty()) {
+                    return Err(prerequisite_error(format!(
+                        "table \"{table}\" has replicas that are being backfilled or are stale"
+                    ))
+                    .hint("Retry when all of its replicas are serving. Their progress is shown in atoll.moves."));
+                }
+                let plan = self.plan_repartition(&root, reshape, down)?;
+                self.begin_repartition(root.id, &plan, *by_load)
+            }
+            (RepartitionStep::Begin { .. }, Some(_)) => {
+                Err(prerequisite_error(format!("fragments of table \"{table}\" are already being split or merged"))
+                    .hint("Check the progress in atoll.moves and wait for it to finish, or use CANCEL MOVE."))
+            }
+            (_, None) => Err(prerequisite_error(format!("no fragment of table \"{table}\" is being split or merged"))),
+            (RepartitionStep::Switch, Some(_)) => {
+                self.co_located(root.id).into_iter().try_for_each(|id| self.switch_to_targets(id))
+            }
+            (RepartitionStep::GiveUp, Some(_)) => {
+                self.abort_repartition(&self.co_located(root.id));
+                Ok(())
+            }
+        }
+    }
+
+    /// Checks that a table and the tables co-located with it can be repartitioned.
+    ///
+    /// # Errors
+    /// `NotSupported` if one of them is a topic or a system table.
+    pub fn check_may_be_split(&self, root: &Table) -> Result<()> {
+        let is_special = |t: &Arc<Table>| self.topics.contains_key(&t.id) || t.name.starts_with(SYSTEM_SCHEMA);
+        match self.co_located_tables(root.id).into_iter().find(is_special) {
+            Some(table) => Err(Error::unsupported(format!("cannot repartition \"{}\"", table.name))
+                .detail("Topics and system tables keep the fragments that they were created with.")),
+            None => Ok(()),
+        }
+    }
+
+    fn begin_repartition(&mut self, root: RelationId, plan: &RepartitionPlan, by_load: bool) -> Result<()> {
+        for table in self.co_located_tables(root) {
+            let parents: Vec<FragmentId> = match table.fragmentation {
+                Fragmentation::Derived { parent, direct: false, .. } => self
+                    .tables
+                    .get(&parent)
+                    .iter()
+                    .flat_map(|parent| parent.target_fragments())
+                    .map(|target| target.id)
+                    .collect(),
+                _ => vec![],
+            };
+            let (mut targets, mut names) = (vec![], vec![]);
+            for (at, target) in plan.targets.iter().enumerate() {
+                let name = self.choose_target_name(&table, &plan.sources, target.name, &names);
+                names.push(name.clone());
+                targets.push(Fragment {
+                    id: FragmentId(self.fresh_id()?),
+                    name,
+                    bounds: parents.get(at).map_or_else(|| target.bounds.clone(), |id| FragmentBounds::Derived(*id)),
+                    replicas: target.sites.clone(),
+                    adopted: Default::default(),
+                    joining: Default::default(),
+                    behind: Default::default(),
+                    lost: false,
+                });
+            }
+            let sources = plan.sources.iter().map(|at| table.fragments[*at].id).collect();
+            let mut table = Arc::unwrap_or_clone(table);
+            table.splitting.succession = Some(Repartition { sources, heirs: targets.into(), by_load });
+            self.tables.insert(table.id, Arc::new(table));
+        }
+        Ok(())
+    }
+
+    fn switch_to_targets(&mut self, id: RelationId) -> Result<()> {
+        let Some(old) = self.tables.get(&id).cloned() else { return Ok(()) };
+        let mut table = (*old).clone();
+        let (Some(Repartition { sources, heirs: targets, by_load }), Some(&first)) =
+            (table.splitting.succession.take(), old.source_positions().first())
+        else {
+            return Err(Error::internal(format!(
+                "table \"{}\" has no target fragments although its parent is being repartitioned",
+                table.name
+            )));
+        };
+        if self.is_declared_fragment(&old, &old.fragments[first].name) {
+            for source in old.fragments.partitions().filter(|f| sources.contains(&f.id)) {
+                self.names.remove(&source.name);
+            }
+            for target in targets.partitions() {
+                self.check_name_unused(&target.name)?;
+                self.names.insert(target.name.clone(), NamedObject::Fragment(id));
+            }
+        }
+        table.fragments[first] = targets[0].clone();
+        table.fragments.retain(|f| !sources.contains(&f.id));
+        table.fragments.extend_from_slice(&targets[1..]);
+        table.splitting.generation += 1;
+        let undoable = &mut table.splitting.by_load;
+        undoable.retain(|bounds| targets.iter().all(|target| target.bounds != *bounds));
+        if by_load && sources.len() == 1 && !matches!(table.fragmentation, Fragmentation::Derived { .. }) {
+            undoable.push(old.fragments[first].bounds.clone());
+            undoable.drain(..undoable.len().saturating_sub(limits::MAX_FRAGMENTS));
+        }
+        self.tables.insert(id, Arc::new(table));
+        Ok(())
+    }
+
+    pub(super) fn abort_repartition(&mut self, tables: &[RelationId]) {
+        for id in tables {
+            if let Some(table) = self.tables.get_mut(id).filter(|table| table.splitting.succession.is_some()) {
+                Arc::make_mut(table).splitting.succession = None;
+            }
+        }
+    }
+
+    /// Aborts every repartition whose tables, or whose set of co-located tables, have changed since `before`.
+    pub(super) fn abort_invalidated_repartitions(&mut self, before: &Catalog) {
+        for table in before.tables.values().filter(|table| table.splitting.succession.is_some()) {
+            let co_located = before.co_located(table.id);
+            let is_same = |id| self.tables.get(id).zip(before.tables.get(id)).is_some_and(|(a, b)| Arc::ptr_eq(a, b));
+            if !co_located.iter().all(is_same) || self.co_located(table.id) != co_located {
+                self.abort_repartition(&co_located);
+            }
+        }
+    }
+
+    /// Validates and sets the `auto_split` option.
+    pub(super) fn set_auto_split(&self, table: &mut Table, auto: bool) -> Result<()> {
+        match table.fragmentation {
+            _ if !auto => {}
+            Fragmentation::Hash(_) | Fragmentation::Range(_) => self.check_may_be_split(table)?,
+            Fragmentation::Derived { .. } => {
+                return Err(Error::unsupported(format!("cannot set auto_split on derived table \"{}\"", table.name))
+                    .hint("Set auto_split on the parent table. It applies to all co-located tables."));
+            }
+            Fragmentation::None | Fragmentation::List(_) => {
+                return Err(Error::unsupported(
+                    "auto_split is only supported for tables that are fragmented by hash or range",
+                ));
+            }
+        }
+        table.splitting.auto = auto;
+        Ok(())
+    }
+}

@@ -1,0 +1,261 @@
+//! Plans the target fragments of a split, a merge or a salted key: their bounds, names and sites.
+//!
+//! Invariants:
+//! - The first target fragment stays on the sites of the first source fragment.
+//! - The rows of a declared fragment stay on the declared sites.
+//! - Other targets use site sets that the table already uses. They therefore have as many replicas as their siblings,
+//!   on engines that can store the table.
+
+use super::create::value_has_type;
+use super::fragments::check_hash;
+use super::{limits, names};
+use crate::catalog::{Catalog, RepartitionOp, Table};
+use crate::{Error, ErrorKind, FragmentBounds, Fragmentation, RangeBound, Result, SiteId, Value, compare_bounds};
+
+/// A repartition plan for the root of a group of co-located tables.
+pub(super) struct RepartitionPlan {
+    /// The positions of the source fragments.
+    pub(super) sources: Vec<usize>,
+    pub(super) targets: Vec<PlannedTarget>,
+}
+
+pub(super) struct PlannedTarget {
+    pub(super) bounds: FragmentBounds,
+    pub(super) name: TargetName,
+    pub(super) sites: Vec<SiteId>,
+}
+
+/// The naming rule for a target fragment.
+#[derive(Clone, Copy)]
+pub(super) enum TargetName {
+    /// The name of the first source fragment.
+    SameAsSource,
+    /// The table name, followed by this prefix and the first unused number starting from the given one.
+    Numbered(&'static str, u32),
+}
+
+/// The source positions and the target bounds and names, before sites are assigned.
+type TargetLayout = (Vec<usize>, Vec<(FragmentBounds, TargetName)>);
+
+impl Catalog {
+    pub(super) fn plan_repartition(
+        &self,
+        table: &Table,
+        reshape: &RepartitionOp,
+        down: &[SiteId],
+    ) -> Result<RepartitionPlan> {
+        if table.fragmentation == Fragmentation::None {
+            return Err(Error::unsupported(format!("cannot repartition unfragmented table \"{}\"", table.name))
+                .hint("Only tables created with PARTITION BY or WITH (fragments = …) can be split."));
+        }
+        let position = |name: &str| self.fragment_named(Some(&table.name), name).map(|(_, at)| at);
+        let (sources, targets) = match reshape {
+            RepartitionOp::Split { fragment, at } => split(table, position(fragment)?, at.as_deref())?,
+            RepartitionOp::Merge(a, b) => merge(table, position(a)?, position(b)?)?,
+            RepartitionOp::Salt { key, buckets } => self.salt(table, key, *buckets)?,
+            RepartitionOp::Unsalt(key) => unsalt(table, key)?,
+        };
+        if let Some(adopted) = sources.iter().map(|at| &table.fragments[*at]).find(|f| !f.adopted.is_empty()) {
+            return Err(Error::unsupported(format!("fragment \"{}\" is an adopted table", adopted.name)).hint(
+                "Use MOVE FRAGMENT to copy it into a table managed by Atoll, which can be split, merged and salted.",
+            ));
+        }
+        let mut rest = table.clone();
+        rest.fragments.retain(|f| sources.iter().all(|at| table.fragments[*at].id != f.id));
+        limits::check("fragments in a table", rest.fragments.len() + targets.len() - 1, limits::MAX_FRAGMENTS)?;
+        for (bounds, _) in &targets {
+            if let FragmentBounds::Hash { modulus, remainder } = bounds {
+                check_hash(&rest, &table.fragments[sources[0]].name, *modulus, *remainder)?;
+            }
+        }
+        let mut sites = self.choose_target_sites(table, sources[0], targets.len(), down).into_iter();
+        let targets =
+            targets.into_iter().zip(&mut sites).map(|((bounds, name), sites)| PlannedTarget { bounds, name, sites });
+        Ok(RepartitionPlan { targets: targets.collect(), sources })
+    }
+
+    /// Chooses the sites of the target fragments. Where allowed, targets go to different sites to spread the load,
+    /// preferring those with the fewest fragments of the table.
+    fn choose_target_sites(&self, table: &Table, first: usize, targets: usize, down: &[SiteId]) -> Vec<Vec<SiteId>> {
+        let home = &table.fragments[first].replicas;
+        let mut sets: Vec<(&Vec<SiteId>, usize)> = vec![];
+        let is_declared = table.fragments.iter().any(|f| self.is_declared_fragment(table, &f.name));
+        for fragment in table.fragments.iter().filter(|_| !is_declared) {
+            match sets.iter_mut().find(|(sites, _)| **sites == fragment.replicas) {
+                Some((_, fragments)) => *fragments += 1,
+                None => sets.push((&fragment.replicas, 1)),
+            }
+        }
+        sets.retain(|(sites, _)| *sites != home && !sites.iter().any(|site| down.contains(site)));
+        sets.sort_by_key(|(_, fragments)| *fragments);
+        let candidates = [home].into_iter().chain(sets.iter().map(|(sites, _)| *sites));
+        candidates.cycle().take(targets).cloned().collect()
+    }
+
+    /// Returns true if `fragment` was declared with `PARTITION OF` and therefore has its own relation name.
+    pub(super) fn is_declared_fragment(&self, table: &Table, fragment: &str) -> bool {
+        self.fragment(fragment).is_some_and(|(of, _)| of.id == table.id)
+    }
+
+    fn salt(&self, table: &Table, key: &[Value], buckets: u32) -> Result<TargetLayout> {
+        let (home, old) = locate_key(table, key)?;
+        if !(2..=limits::MAX_BUCKETS).contains(&buckets) {
+            return Err(invalid(format!("number of buckets must be between 2 and {}", limits::MAX_BUCKETS)));
+        }
+        if old.len() == buckets as usize {
+            return Err(prerequisite_error(format!("the key is already salted into {buckets} buckets")));
+        }
+        if table.fragments[home].bounds == FragmentBounds::Default {
+            return Err(Error::unsupported("salting a key of the default fragment is not supported")
+                .hint("Create a separate fragment for the key first."));
+        }
+        let has_many = |t: &Table| t.key_positions().iter().any(|at| !t.fragmentation_positions().contains(at));
+        if !self.co_located(table.id).iter().filter_map(|id| self.tables.get(id)).any(|t| has_many(t)) {
+            return Err(invalid(format!(
+                "cannot salt a key of table \"{}\" because each key has only one row",
+                table.name
+            ))
+            .detail(
+                "Salting distributes rows by the primary key columns outside the partition key, and there are none.",
+            ));
+        }
+        let bucket = |bucket| {
+            (FragmentBounds::Bucket { key: key.to_vec(), buckets, bucket }, TargetName::Numbered("bucket_", 0))
+        };
+        let buckets = (0..buckets).map(bucket);
+        Ok(match old.is_empty() {
+            true => (vec![home], [unchanged_target(table, home)].into_iter().chain(buckets).collect()),
+            false => (old, buckets.collect()),
+        })
+    }
+
+    /// Chooses the name of a target fragment in one of the co-located tables, avoiding the names in `siblings`.
+    pub(super) fn choose_target_name(
+        &self,
+        table: &Table,
+        sources: &[usize],
+        name: TargetName,
+        siblings: &[String],
+    ) -> String {
+        let TargetName::Numbered(prefix, mut number) = name else { return table.fragments[sources[0]].name.clone() };
+        let stays =
+            |name: &str| table.fragments.iter().enumerate().any(|(at, f)| f.name == name && !sources.contains(&at));
+        loop {
+            let name = names::choose(&table.name, "", &format!("{prefix}{number}"), |_| false);
+            if !self.names.contains_key(&name) && !stays(&name) && !siblings.contains(&name) {
+                return name;
+            }
+            number = number.wrapping_add(1);
+        }
+    }
+}
+
+fn unchanged_target(table: &Table, at: usize) -> (FragmentBounds, TargetName) {
+    (table.fragments[at].bounds.clone(), TargetName::SameAsSource)
+}
+
+fn split(table: &Table, source: usize, at: Option<&[Value]>) -> Result<TargetLayout> {
+    let name = &table.fragments[source].name;
+    let targets = match (&table.fragments[source].bounds, at) {
+        (FragmentBounds::Hash { modulus: half, remainder }, None) => {
+            let Some(modulus) = half.checked_mul(2) else {
+                return Err(Error::new(
+                    ErrorKind::ProgramLimit,
+                    format!("fragment \"{name}\" already has the maximum modulus"),
+                ));
+            };
+            let hash = |remainder| FragmentBounds::Hash { modulus, remainder };
+            vec![
+                (hash(*remainder), TargetName::SameAsSource),
+                (hash(remainder + half), TargetName::Numbered("", remainder + half)),
+            ]
+        }
+        (FragmentBounds::Hash { .. }, Some(_)) => {
+            return Err(invalid(format!("cannot split hash fragment \"{name}\" at a key")).hint("Omit the AT clause."));
+        }
+        (FragmentBounds::Range { from, to }, Some(at)) => {
+            check_values(table, at, 1)?;
+            let mut cut: Vec<RangeBound> = at.iter().cloned().map(RangeBound::Value).collect();
+            cut.resize(from.len(), RangeBound::Min);
+            if compare_bounds(from, &cut).is_ge() || compare_bounds(&cut, to).is_ge() {
+                return Err(invalid(format!("split key is out of range for fragment \"{name}\""))
+                    .detail("The key must be above the fragment's lower bound and below its upper bound."));
+            }
+            let lower = FragmentBounds::Range { from: from.clone(), to: cut.clone() };
+            let upper = FragmentBounds::Range { from: cut, to: to.clone() };
+            vec![(lower, TargetName::SameAsSource), (upper, TargetName::Numbered("", table.fragments.len() as u32))]
+        }
+        (FragmentBounds::Range { .. }, None) => {
+            return Err(prerequisite_error(format!("could not find a split key for fragment \"{name}\"")).hint(
+                "Specify one with SPLIT FRAGMENT … AT (…). To distribute the rows of a single key, use \
+ALTER TABLE … SALT KEY.",
+            ));
+        }
+        (FragmentBounds::Bucket { .. }, _) => {
+            return Err(Error::unsupported(format!("fragment \"{name}\" is a bucket, which cannot be split"))
+                .hint("Use ALTER TABLE … SALT KEY to increase the number of buckets."));
+        }
+        _ => {
+            return Err(Error::unsupported(format!("splitting fragment \"{name}\" is not supported"))
+                .detail("Hash and range fragments can be split, but list and default fragments cannot."));
+        }
+    };
+    Ok((vec![source], targets))
+}
+
+fn merge(table: &Table, a: usize, b: usize) -> Result<TargetLayout> {
+    let (one, other) = (&table.fragments[a], &table.fragments[b]);
+    let in_order = one.bounds.merged_with(&other.bounds).map(|bounds| (vec![a, b], bounds));
+    let Some((sources, bounds)) = in_order.or_else(|| Some((vec![b, a], other.bounds.merged_with(&one.bounds)?)))
+    else {
+        return Err(invalid(format!("fragments \"{}\" and \"{}\" cannot be merged", one.name, other.name)).detail(
+            "Range fragments must be adjacent. Hash fragments must have the same modulus, and remainders that \
+differ by half of it.",
+        ));
+    };
+    Ok((sources, vec![(bounds, TargetName::SameAsSource)]))
+}
+
+fn unsalt(table: &Table, key: &[Value]) -> Result<TargetLayout> {
+    let (home, buckets) = locate_key(table, key)?;
+    if buckets.is_empty() {
+        return Err(prerequisite_error(format!("the key is not salted in table \"{}\"", table.name)));
+    }
+    Ok(([home].into_iter().chain(buckets).collect(), vec![unchanged_target(table, home)]))
+}
+
+/// Returns the position of the fragment whose bounds contain `key`, and the positions of the key's buckets.
+fn locate_key(table: &Table, key: &[Value]) -> Result<(usize, Vec<usize>)> {
+    check_values(table, key, table.fragmentation_positions().len())?;
+    let key: Vec<&Value> = key.iter().collect();
+    let home = table.fragments.containing_fragment(&key);
+    let home = home.ok_or_else(|| invalid(format!("no fragment of table \"{}\" found for the key", table.name)))?;
+    Ok((home, table.fragments.buckets_of(&key)))
+}
+
+/// Checks that `values` is a valid prefix of the fragmentation key with at least `min_len` values.
+fn check_values(table: &Table, values: &[Value], min_len: usize) -> Result<()> {
+    let columns: Vec<_> = table.fragmentation_positions().into_iter().map(|at| &table.columns[at]).collect();
+    if !(min_len..=columns.len()).contains(&values.len()) {
+        let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
+        return Err(invalid(format!(
+            "wrong number of values: the partition key of table \"{}\" is ({})",
+            table.name,
+            names.join(", ")
+        )));
+    }
+    match columns.iter().zip(values).find(|(column, value)| value.is_null() || !value_has_type(&column.ty, value)) {
+        Some((column, _)) => {
+            Err(invalid(format!("column \"{}\" requires a non-null value of type {}", column.name, column.ty)))
+        }
+        None => Ok(()),
+    }
+}
+
+fn invalid(message: String) -> Error {
+    Error::new(ErrorKind::InvalidParameterValue, message)
+}
+
+pub(super) fn prerequisite_error(message: String) -> Error {
+    Error::new(ErrorKind::NotInPrerequisiteState, message)
+}

@@ -1,0 +1,141 @@
+//! Repartitioning, which replaces *source* fragments with *target* fragments. Splitting, merging, salting a key and
+//! unsalting a key are each one repartition.
+//!
+//! Invariants:
+//! - The targets cover exactly the same rows as the sources.
+//! - Until the switch, targets are written but never read.
+//! - Co-located tables are repartitioned together, with the same positions and sites, and have at most one repartition
+//!   in progress.
+
+use super::{Fragment, Table};
+use crate::{FragmentBounds, FragmentId, Fragmentation, Fragments, SiteId, Value};
+use serde::{Deserialize, Serialize};
+
+/// The repartitioning state of a table. For co-located tables, the `auto` and `by_load` of the root table apply.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RepartitionState {
+    /// True if fragments are split and merged automatically based on load.
+    pub auto: bool,
+    /// The original bounds of fragments that were split because of load. Automatic merges only restore these bounds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub by_load: Vec<FragmentBounds>,
+    /// The number of completed repartitions. Distinguishes a fragment that was replaced by targets from one that was
+    /// truncated or dropped.
+    pub generation: u64,
+    /// The repartition in progress, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub succession: Option<Repartition>,
+}
+
+impl RepartitionState {
+    /// Returns true if all fields have their default values.
+    pub fn is_unused(&self) -> bool {
+        *self == RepartitionState::default()
+    }
+}
+
+/// A repartition in progress.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Repartition {
+    /// The fragments being replaced. The first target takes the position of the first source.
+    pub sources: Vec<FragmentId>,
+    /// The target fragments.
+    pub heirs: Fragments,
+    /// True if the repartition was started automatically because of load.
+    pub by_load: bool,
+}
+
+/// A repartitioning operation. Values are those of the fragmentation key.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum RepartitionOp {
+    /// SPLIT FRAGMENT
+    Split {
+        /// The fragment.
+        fragment: String,
+        /// For a range fragment, the split point: a prefix of the upper target's lower bound.
+        at: Option<Vec<Value>>,
+    },
+    /// MERGE FRAGMENTS
+    Merge(String, String),
+    /// SALT KEY
+    Salt {
+        /// The key.
+        key: Vec<Value>,
+        /// The number of fragments across which the key's rows are distributed.
+        buckets: u32,
+    },
+    /// UNSALT KEY
+    Unsalt(Vec<Value>),
+}
+
+/// A step of a repartition, applied as a catalog change.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum RepartitionStep {
+    /// Creates the target fragments, which receive writes from then on.
+    Begin {
+        /// The operation to perform.
+        reshape: RepartitionOp,
+        /// True if the repartition is started automatically because of load.
+        by_load: bool,
+        /// Unavailable sites. A target is placed on one only if the source is already there.
+        down: Vec<SiteId>,
+    },
+    /// Replaces the sources with the targets. The caller must have completed their backfill.
+    Switch,
+    /// Aborts the repartition and drops the targets.
+    GiveUp,
+}
+
+impl Table {
+    /// Returns the repartition in progress if the fragment at position `at` is one of its sources.
+    pub fn repartition_of(&self, at: usize) -> Option<&Repartition> {
+        let repartition = self.splitting.succession.as_ref()?;
+        repartition.sources.contains(&self.fragments.get(at)?.id).then_some(repartition)
+    }
+
+    /// Returns the positions of the source fragments of the repartition in progress.
+    pub fn source_positions(&self) -> Vec<usize> {
+        let sources = self.splitting.succession.iter().flat_map(|repartition| &repartition.sources);
+        sources.filter_map(|id| self.fragment_position(*id)).collect()
+    }
+
+    /// Returns the target fragments of the repartition in progress.
+    pub fn target_fragments(&self) -> &[Fragment] {
+        self.splitting.succession.as_ref().map_or(&[], |repartition| &repartition.heirs)
+    }
+
+    /// Returns the index of the target fragment for a row of a source fragment, or `None` if it depends on the parent
+    /// row.
+    pub fn target_of(&self, row: &[Value]) -> Option<usize> {
+        let values = |positions: Vec<usize>| positions.into_iter().map(|at| &row[at]).collect::<Vec<_>>();
+        let targets = &self.splitting.succession.as_ref()?.heirs;
+        targets.find(&values(self.fragmentation_positions()), &values(self.key_positions()))
+    }
+
+    /// Returns true if writers cannot keep the targets up to date. The switching transaction then fills the targets
+    /// while writes are blocked.
+    pub fn fills_targets_under_lock(&self) -> bool {
+        // Either the target depends on a parent row that the writer has not locked, or replicas receive rows from each
+        // other rather than from writers.
+        matches!(self.fragmentation, Fragmentation::Derived { direct: false, .. }) || self.leaderless().is_some()
+    }
+}
+
+impl FragmentBounds {
+    /// Returns the union of these bounds and `upper`, if it can be expressed as the bounds of one fragment.
+    pub fn merged_with(&self, upper: &FragmentBounds) -> Option<FragmentBounds> {
+        use FragmentBounds::{Hash, Range};
+        match (self, upper) {
+            (Hash { modulus, remainder }, Hash { modulus: same, remainder: other }) => {
+                let half = modulus / 2;
+                let are_halves = modulus == same && modulus % 2 == 0 && other.checked_sub(*remainder) == Some(half);
+                are_halves.then_some(Hash { modulus: half, remainder: *remainder })
+            }
+            (Range { from, to: end }, Range { from: beginning, to }) => {
+                crate::compare_bounds(end, beginning).is_eq().then(|| Range { from: from.clone(), to: to.clone() })
+            }
+            _ => None,
+        }
+    }
+}

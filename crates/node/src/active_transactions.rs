@@ -1,0 +1,97 @@
+//! Registry of open transactions. It feeds the system views and determines when data that DDL has made obsolete is no
+//! longer needed.
+
+use crate::term;
+use atoll_model::CatalogVersion;
+use atoll_ports::cluster::TransactionInfo;
+use atoll_ports::site::{Branch, ParticipantId};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+const SHARDS: usize = 16;
+
+/// What the node can observe of an open transaction.
+pub(crate) trait ActiveTransaction: Send + Sync {
+    fn number(&self) -> u64;
+
+    fn open_branches(&self) -> Vec<(ParticipantId, Arc<dyn Branch>)>;
+
+    /// Returns the cluster-wide locks that the transaction holds, and the one that it waits for.
+    fn cluster_locks(&self) -> (Vec<term::ClusterLock>, Option<term::ClusterLock>);
+
+    /// Returns the version of the catalog that the transaction sees.
+    fn catalog_version(&self) -> CatalogVersion;
+
+    fn info(&self) -> TransactionInfo;
+}
+
+/// Transactions by number. An entry is `None` while its transaction is being constructed.
+type Shard = Mutex<HashMap<u64, Option<Weak<dyn ActiveTransaction>>>>;
+
+/// Open transactions by number. Numbers are assigned in start order.
+pub(crate) struct ActiveTransactions {
+    next: AtomicU64,
+    shards: [Shard; SHARDS],
+}
+
+impl ActiveTransactions {
+    pub(crate) fn new() -> Self {
+        ActiveTransactions { next: AtomicU64::new(1), shards: Default::default() }
+    }
+
+    fn shard(&self, id: u64) -> &Shard {
+        &self.shards[id as usize % SHARDS]
+    }
+
+    /// Registers a transaction before `make` reads the catalog.
+    ///
+    /// A caller that publishes a catalog and then finds no older transaction registered can therefore rely on every
+    /// later transaction seeing that catalog.
+    pub(crate) fn begin<T: ActiveTransaction + 'static>(&self, make: impl FnOnce(u64) -> Arc<T>) -> Arc<T> {
+        let id = self.next.fetch_add(1, Ordering::SeqCst);
+        self.shard(id).lock().insert(id, None);
+        let txn = make(id);
+        self.shard(id).lock().insert(id, Some(Arc::downgrade(&txn) as Weak<dyn ActiveTransaction>));
+        txn
+    }
+
+    pub(crate) fn end(&self, id: u64) {
+        self.shard(id).lock().remove(&id);
+    }
+
+    /// Returns a number greater than that of any transaction started so far.
+    pub(crate) fn boundary(&self) -> u64 {
+        self.next.fetch_add(1, Ordering::SeqCst)
+    }
+
+    /// Returns the number of the oldest open transaction.
+    pub(crate) fn oldest(&self) -> Option<u64> {
+        self.shards.iter().filter_map(|s| s.lock().keys().min().copied()).min()
+    }
+
+    /// Returns the number of open transactions, including those that are registered but not yet constructed.
+    pub(crate) fn count(&self) -> usize {
+        self.shards.iter().map(|shard| shard.lock().len()).sum()
+    }
+
+    /// Returns the oldest catalog version that an open transaction sees. Read `latest` before the call.
+    pub(crate) fn oldest_catalog(&self, latest: CatalogVersion) -> CatalogVersion {
+        // A transaction that is still being constructed may see any version.
+        if self.all().len() < self.count() {
+            return CatalogVersion(0);
+        }
+        self.all().iter().map(|txn| txn.catalog_version()).min().unwrap_or(latest).min(latest)
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<dyn ActiveTransaction>> {
+        let mut all: Vec<_> = self
+            .shards
+            .iter()
+            .flat_map(|s| s.lock().values().flatten().filter_map(Weak::upgrade).collect::<Vec<_>>())
+            .collect();
+        all.sort_by_key(|t| t.number());
+        all
+    }
+}

@@ -1,0 +1,219 @@
+//! Background maintenance of local replicas: pulls missing changes, and purges log entries and tombstones that all
+//! replicas have seen.
+//!
+//! Invariant: a replica runs one maintenance step at a time, and a blocked replica does not block the others.
+
+use super::Replicator;
+use super::layout::{Layout, LeaderlessFragment, LocalReplica, MaintenanceState};
+use super::links::BATCH_DELAY;
+use atoll_model::leaderless::{ReplicaRole, TransferRequest};
+use atoll_model::{ErrorKind, Result};
+use atoll_ports::site::Replica;
+use atoll_protocol::leaderless::{AllocationStatus, SyncAction, next_sync_action};
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep};
+
+/// Maximum number of replicas maintained concurrently, not counting catch-up on behalf of transactions.
+const MAX_CONCURRENT_REPLICAS: usize = 32;
+
+/// Interval between a replica's garbage collection checks, and the delay after a failure.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Interval between removals of expired records.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Schedules replica maintenance whenever something has changed.
+pub(super) async fn run(
+    replicator: Weak<Replicator>,
+    mut changed: watch::Receiver<()>,
+    mut remote_changed: watch::Receiver<()>,
+) {
+    let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_REPLICAS));
+    loop {
+        let Some(replicator) = replicator.upgrade() else { return };
+        let layout = replicator.layout.load_full();
+        for (id, local) in &layout.locals {
+            let (Some(fragment_info), Ok(mut maintenance)) =
+                (layout.fragments.get(&id.0), local.maintenance.clone().try_lock_owned())
+            else {
+                continue;
+            };
+            let is_due = |last: Option<Instant>| last.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL);
+            let gc_due = is_due(maintenance.last_check) && fragment_info.place(id.1) != AllocationStatus::Unallocated;
+            if !is_due(maintenance.last_failure)
+                || !(gc_due || replicator.next_action(&layout, fragment_info, local).is_ok_and(|n| n.is_some()))
+            {
+                continue;
+            }
+            let Ok(permit) = permits.clone().acquire_owned().await else { return };
+            let (this, id) = (replicator.clone(), *id);
+            replicator.spawn(async move {
+                let (_permit, layout) = (permit, this.layout.load_full());
+                let Ok((fragment_info, local)) = layout.local(id) else { return };
+                let outcome = this.maintain(&layout, fragment_info, local, &mut maintenance, gc_due).await;
+                maintenance.last_failure = outcome.is_err().then(Instant::now);
+                log_failure(&fragment_info.replica(id.1), outcome);
+            });
+        }
+        drop(replicator);
+        sleep(BATCH_DELAY / 5).await;
+        tokio::select! {
+            // Other local sites replicate from the one that has changed.
+            _ = changed.changed() => sleep(BATCH_DELAY).await,
+            _ = remote_changed.changed() => {}
+            () = sleep(CHECK_INTERVAL) => {}
+        }
+    }
+}
+
+/// Logs the failure of a background step, which will be retried.
+pub(super) fn log_failure(at: &Replica, outcome: Result<()>) {
+    use ErrorKind::{AdminShutdown, Deadlock, LockTimeout, SerializationFailure, SiteUnavailable};
+    let Err(error) = outcome else { return };
+    let (table, fragment) = (&at.table.name, at.fragment);
+    if matches!(error.kind(), SiteUnavailable | SerializationFailure | LockTimeout | Deadlock | AdminShutdown) {
+        tracing::debug!(table, %fragment, %error, "replication of a leaderless table is delayed");
+    } else {
+        tracing::warn!(table, %fragment, %error, "could not replicate a leaderless table");
+    }
+}
+
+/// Periodically removes expired request records and lost updates.
+pub(super) async fn expire(replicator: Weak<Replicator>) {
+    loop {
+        sleep(EXPIRY_INTERVAL).await;
+        let Some(replicator) = replicator.upgrade() else { return };
+        let layout = replicator.layout.load_full();
+        let mut tables: Vec<_> = layout.fragments.values().map(|fragment_info| fragment_info.table.id).collect();
+        tables.sort_unstable();
+        tables.dedup();
+        for site in layout.sites().filter(|site| layout.node_of(*site).is_none()) {
+            let mut shared = HashMap::new();
+            for (fragment, fragment_info) in layout
+                .fragments
+                .iter()
+                .filter(|(_, fragment_info)| fragment_info.place(site) != AllocationStatus::Unallocated)
+            {
+                let Ok((_, local)) = layout.local((fragment_info.id(), site)) else { continue };
+                shared.extend(local.maintenance.lock().await.floor.replicated_until().map(|until| (*fragment, until)));
+            }
+            if let Err(error) = replicator.store.expire(site, &tables, &shared).await {
+                tracing::warn!(%error, "could not remove expired records of leaderless tables");
+            }
+        }
+    }
+}
+
+impl Replicator {
+    pub(super) fn next_action(
+        &self,
+        layout: &Layout,
+        fragment_info: &LeaderlessFragment,
+        local: &LocalReplica,
+    ) -> Result<Option<SyncAction>> {
+        // Read the other replicas first, so that none can appear to have more of this site's writes than the site
+        // itself.
+        let mut others = self.other_replicas(layout, fragment_info, local.site);
+        let own = self.local_progress(fragment_info, local)?;
+        if own.role == ReplicaRole::Void {
+            // The topology does not restrict a rebuild.
+            others.iter_mut().for_each(|other| other.is_followed = layout.is_up(other.site));
+        }
+        Ok(next_sync_action(local.site, fragment_info.place(local.site), &own, &others))
+    }
+
+    async fn maintain(
+        &self,
+        layout: &Layout,
+        fragment_info: &LeaderlessFragment,
+        local: &LocalReplica,
+        maintenance: &mut MaintenanceState,
+        gc_due: bool,
+    ) -> Result<()> {
+        self.register_base_rows(fragment_info, local).await?;
+        // Collect garbage even if this fails, because a replica that cannot pull from a peer must still bound its log.
+        let followed = match self.next_action(layout, fragment_info, local)? {
+            Some(SyncAction::Pull(source, TransferRequest::Everything))
+                if fragment_info.place(local.site) == AllocationStatus::Serving =>
+            {
+                self.rebuild(layout, fragment_info, local, source).await
+            }
+            Some(next) => self.perform_action(layout, fragment_info, local, next).await,
+            None => Ok(()),
+        };
+        if gc_due {
+            maintenance.last_check = Some(Instant::now());
+            self.collect_garbage(layout, fragment_info, local, maintenance).await?;
+        }
+        followed
+    }
+
+    /// Performs a replication action. The caller must hold the replica's maintenance lock.
+    pub(super) async fn perform_action(
+        &self,
+        layout: &Layout,
+        fragment_info: &LeaderlessFragment,
+        local: &LocalReplica,
+        next: SyncAction,
+    ) -> Result<()> {
+        let at = fragment_info.replica(local.site);
+        let outcome = match next {
+            SyncAction::Pull(source, request) => self.pull(layout, fragment_info, local, source, request).await,
+            SyncAction::MarkVoid => self.mark_void(&at).await,
+            SyncAction::Discard => self.store.discard(&at).await,
+        };
+        self.changed.send_replace(());
+        outcome
+    }
+
+    pub(super) async fn mark_void(&self, at: &Replica) -> Result<()> {
+        let (table, fragment) = (&at.table.name, at.fragment);
+        tracing::warn!(table, %fragment, "a replica has lost writes that others have, possibly after a restore; rebuilding it");
+        self.store.mark_void(at).await
+    }
+
+    async fn collect_garbage(
+        &self,
+        layout: &Layout,
+        fragment_info: &LeaderlessFragment,
+        local: &LocalReplica,
+        maintenance: &mut MaintenanceState,
+    ) -> Result<()> {
+        let (own, at) = self.local_progress_with_time(fragment_info, local)?;
+        let replicas: Vec<_> = fragment_info.fragment().written_replicas().collect();
+        let is_whole = fragment_info.place(local.site).is_complete(own.role);
+        if !is_whole || replicas != maintenance.floor_replicas {
+            maintenance.floor.reset();
+            maintenance.floor_replicas = replicas;
+        }
+        if !is_whole {
+            return Ok(());
+        }
+        let (replica, others) =
+            (fragment_info.replica(local.site), self.other_replicas(layout, fragment_info, local.site));
+        // Only the log shows that a replica has lost commits once it has written again, so check before trimming it.
+        for other in &others {
+            if let Some(remote) = other.complete_state()
+                && fragment_info.place(local.site) == AllocationStatus::Serving
+                && remote.clock.get(local.site) > own.logged_since.get(local.site)
+                && self.store.has_lost(&replica, &remote.clock)?
+            {
+                self.mark_void(&replica).await?;
+                self.changed.send_replace(());
+                return Ok(());
+            }
+        }
+        let forget = maintenance.floor.step(local.site, &own, at, &others);
+        if forget.deletions.is_none() && own.logged_since.covers(&forget.log) {
+            return Ok(());
+        }
+        let outcome = self.store.collect_garbage(&replica, &forget).await;
+        if !matches!(outcome, Ok(true)) {
+            maintenance.floor.reset();
+        }
+        outcome.map(drop)
+    }
+}

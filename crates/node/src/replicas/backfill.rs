@@ -1,0 +1,360 @@
+//! The task that backfills the replicas of one fragment and its co-located fragments on one site. It copies all of
+//! them, verifies all of them, and then promotes them atomically.
+//!
+//! Invariant: transient errors are retried with backoff. Any other error stops the backfill and is reported.
+
+use super::checkpoint::{self, BackfillCheckpoint, BatchSizer, Pass};
+use super::chunk::{self, BackfillTarget, ChunkOutcome};
+use super::{BackfillStatus, ReplicaKey, ReplicaManager, recreate};
+use crate::context::NodeContext;
+use crate::indexed_catalog::Definitions;
+use crate::persist;
+use crate::serving::maintenance_options;
+use crate::time::wall_clock;
+use crate::transaction::Txn;
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, PendingReplica, Result, Table};
+use atoll_ports::cluster::{MoveInfo, Transaction as _};
+use atoll_ports::site::BranchOptions;
+use atoll_protocol::Backoff;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Backoff after transient errors.
+const BACKOFF: Backoff = Backoff { initial_delay: Duration::from_millis(50), max_delay: Duration::from_secs(10) };
+
+/// Delay before repeating a catch-up whose verification found a difference.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// Poll interval for a leaderless replica, which copies its own data.
+const LEADERLESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Returns the pending backfills. Co-located fragments are represented by the fragment of their root table.
+pub(super) fn pending_backfills(definitions: &Definitions) -> Vec<(ReplicaKey, PendingReplica)> {
+    let roots = definitions.tables.values().filter(|t| !matches!(t.fragmentation, Fragmentation::Derived { .. }));
+    let copies = roots.flat_map(|t| &t.fragments).flat_map(|f| f.joining.iter().map(|(s, b)| ((f.id, *s), *b)));
+    copies.collect()
+}
+
+/// One of the co-located replicas that are backfilled together.
+struct BackfillMember {
+    target: BackfillTarget,
+    building: PendingReplica,
+    table: Arc<Table>,
+    position: usize,
+}
+
+fn members(definitions: &Definitions, (fragment, site): ReplicaKey) -> Vec<BackfillMember> {
+    let Some((root, position)) = definitions.fragment_by_id(fragment) else { return vec![] };
+    let member = |table: &Arc<Table>| {
+        let fragment = table.fragments.get(position)?;
+        let building = *fragment.joining.get(&site)?;
+        let target = BackfillTarget { table: table.id, fragment: fragment.id, site };
+        Some(BackfillMember { target, building, table: table.clone(), position })
+    };
+    let group = definitions.co_located(root.id);
+    group.iter().filter_map(|id| definitions.tables.get(id)).filter_map(member).collect()
+}
+
+/// Runs a backfill until its replicas serve or it is cancelled. After a permanent error, only waits for cancellation.
+pub(super) async fn run(manager: Weak<ReplicaManager>, replica: ReplicaKey) {
+    let (mut failures, mut sizer) = (0, BatchSizer::default());
+    loop {
+        let (state_changed, pause) = {
+            let Some(manager) = manager.upgrade() else { return };
+            let pause = match step(&manager, replica, &mut sizer).await {
+                Ok(Step::Continue) => {
+                    failures = 0;
+                    Duration::ZERO
+                }
+                Ok(Step::RetryAfter(pause)) => pause,
+                Ok(Step::End) => return finish_task(&manager, replica),
+                Err(error) if is_transient(&error) => {
+                    tracing::info!(fragment = %replica.0, site = %replica.1, %error, "replica backfill is delayed");
+                    record_error(&manager, replica, error, false);
+                    sizer.shrink();
+                    failures += 1;
+                    BACKOFF.after(failures)
+                }
+                Err(error) => {
+                    tracing::error!(fragment = %replica.0, site = %replica.1, %error, "could not backfill replica");
+                    record_error(&manager, replica, error, true);
+                    // Notify the sessions that wait for the move. This task starts its own wait afterwards, so it does
+                    // not wake itself.
+                    manager.node.serving.step_finished.notify_waiters();
+                    // There is nothing more to do until the move is cancelled.
+                    RETRY_DELAY
+                }
+            };
+            (manager.node.serving.step_finished.clone(), pause)
+        };
+        if !pause.is_zero() {
+            let _ = tokio::time::timeout(pause, state_changed.notified()).await;
+        }
+    }
+}
+
+/// Returns true if the error is transient.
+pub(crate) fn is_transient(error: &Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::SiteUnavailable
+            | ErrorKind::SerializationFailure
+            | ErrorKind::Deadlock
+            | ErrorKind::LockTimeout
+            | ErrorKind::StatementCompletionUnknown
+            | ErrorKind::UniqueViolation
+            | ErrorKind::TooManyConnections
+            | ErrorKind::DiskFull
+            | ErrorKind::OutOfMemory
+    )
+}
+
+enum Step {
+    Continue,
+    RetryAfter(Duration),
+    End,
+}
+
+async fn step(manager: &ReplicaManager, replica: ReplicaKey, sizer: &mut BatchSizer) -> Result<Step> {
+    let members = members(&manager.node.catalog.current.load(), replica);
+    if members.is_empty() {
+        return Ok(Step::End);
+    }
+    if manager
+        .standing(replica)
+        .is_some_and(|s| s.failed && members.iter().any(|m| m.building.since == s.checkpoint.since))
+    {
+        return Ok(Step::RetryAfter(RETRY_DELAY));
+    }
+    for pass in [Pass::Copy, Pass::Verify] {
+        for member in &members {
+            let mut checkpoint = load_checkpoint(manager, member).await?;
+            if checkpoint.pass != pass {
+                continue;
+            }
+            let began = Instant::now();
+            if let Some(replicator) = manager.node.replicator.as_ref().filter(|_| member.table.leaderless().is_some()) {
+                // A leaderless replica copies its data from another replica, and catches up during promotion.
+                if replicator.fetch_progress(replica).await.is_err() {
+                    return Ok(Step::RetryAfter(LEADERLESS_POLL_INTERVAL));
+                }
+                let rows = manager.node.sites.get(replica.1)?.site.statistics(replica.0).rows;
+                save_checkpoint(
+                    manager,
+                    member.target,
+                    BackfillCheckpoint { pass: Pass::Done, rows, written: rows, ..checkpoint },
+                )
+                .await?;
+                return Ok(Step::Continue);
+            }
+            let outcome = match chunk::run(&manager.node, member.target, &checkpoint, *sizer).await {
+                Err(error) if recreate::suggests_outdated_table(&error) => {
+                    return restart_with_new_table(manager, member, error).await;
+                }
+                outcome => outcome?,
+            };
+            return match outcome {
+                ChunkOutcome::Done(progress) => {
+                    sizer.record_duration(began.elapsed());
+                    checkpoint.advance(progress);
+                    save_checkpoint(manager, member.target, checkpoint).await?;
+                    Ok(Step::Continue)
+                }
+                ChunkOutcome::Locked => {
+                    sizer.shrink_to_one();
+                    Ok(Step::Continue)
+                }
+                ChunkOutcome::Cancelled => Ok(Step::Continue),
+                ChunkOutcome::Differs(error) if member.building.stale => {
+                    tracing::error!(%error, "replica still differs after catch-up; repeating the catch-up");
+                    save_checkpoint(
+                        manager,
+                        member.target,
+                        BackfillCheckpoint { began: checkpoint.began, ..initial_checkpoint(member) },
+                    )
+                    .await?;
+                    record_error(manager, replica, error, false);
+                    Ok(Step::RetryAfter(RETRY_DELAY))
+                }
+                ChunkOutcome::Differs(error) => Err(error),
+            };
+        }
+    }
+    promote(&manager.node, &members).await?;
+    Ok(Step::Continue)
+}
+
+/// Replaces a replica's missing or outdated table and restarts its catch-up. Returns `error` if the table is not the
+/// cause.
+async fn restart_with_new_table(manager: &ReplicaManager, member: &BackfillMember, error: Error) -> Result<Step> {
+    let BackfillTarget { fragment, site, .. } = member.target;
+    if !recreate::needs_new_table(&manager.node, member.target).await? {
+        return Err(error);
+    }
+    // Durably delete the checkpoint first, because it must never cover rows that the table lacks.
+    let branch = manager.node.home.branch().await?;
+    persist::remove(&*branch, &persist::checkpoint_key(site, fragment))?;
+    persist::require_durable(&*branch)?;
+    branch.commit().await?;
+    manager.standing.lock().remove(&(fragment, site));
+    recreate::replace_table(&manager.node, member.target).await?;
+    Ok(Step::Continue)
+}
+
+/// Promotes the backfilled replicas, so that they serve.
+async fn promote(node: &Arc<NodeContext>, members: &[BackfillMember]) -> Result<()> {
+    let Some(BackfillMember { table, position, target, .. }) = members.first() else { return Ok(()) };
+    let txn = Txn::begin(node, BranchOptions { lock_timeout: Duration::from_secs(5), ..maintenance_options() });
+    let catalog = txn.catalog();
+    let site = catalog.sites.get(&target.site).map_or_else(String::new, |s| s.name.clone());
+    let fragment = table.fragments[*position].name.clone();
+    if !is_same_attempt(&catalog, members) {
+        return Ok(());
+    }
+    txn.apply(CatalogCommand::PromoteCopy {
+        table: table.name.clone(),
+        fragment: fragment.clone(),
+        site: site.clone(),
+    })
+    .await?;
+    // Check again under the command's locks that the backfill was not restarted in the meantime.
+    if !is_same_attempt(&node.catalog.current.load(), members) {
+        return Ok(());
+    }
+    {
+        let _serving = node.serving.lock_serving_exclusive().await?;
+        txn.commit().await?;
+    }
+    let moved = members.iter().any(|m| m.building.replaces.is_some());
+    tracing::info!(fragment, site, moved, "new replica is now serving");
+    Ok(())
+}
+
+/// Returns true if the catalog still lists the same backfill attempt for every member.
+fn is_same_attempt(catalog: &Catalog, members: &[BackfillMember]) -> bool {
+    members.iter().all(|m| {
+        let table = catalog.tables.get(&m.target.table);
+        let fragment = table.and_then(|t| t.fragments.get(t.fragment_position(m.target.fragment)?));
+        fragment.and_then(|f| f.joining.get(&m.target.site)).is_some_and(|b| b.since == m.building.since)
+    })
+}
+
+/// Unregisters a backfill task and records its outcome.
+fn finish_task(manager: &ReplicaManager, replica: ReplicaKey) {
+    let definitions = manager.node.catalog.current.load_full();
+    let fragment = definitions.fragment_by_id(replica.0);
+    let mut finished = vec![replica];
+    if let Some((table, position)) = fragment {
+        let group = definitions.co_located(table.id);
+        finished.extend(
+            group.iter().filter_map(|id| Some((definitions.tables.get(id)?.fragments.get(position)?.id, replica.1))),
+        );
+    }
+    let paused = fragment.is_some_and(|(t, position)| t.fragments[position].behind.contains_key(&replica.1));
+    let serves = fragment.is_some_and(|(t, position)| t.fragments[position].replicas.contains(&replica.1));
+    let status = manager.standing(replica);
+    if let (Some((table, position)), Some(status), false) = (fragment, status, paused) {
+        let mut ended = manager.ended.lock();
+        ended.push_back(MoveInfo {
+            table: table.name.clone(),
+            fragment: table.fragments[position].name.clone(),
+            source: None,
+            target: definitions.site_name(replica.1),
+            state: if serves { "done" } else { "cancelled" }.into(),
+            rows: status.checkpoint.rows,
+            rows_estimated: status.checkpoint.rows,
+            rows_written: status.checkpoint.written,
+            began: Some(status.checkpoint.began),
+            last_error: status.error.map(|e| e.message().to_owned()),
+        });
+        while ended.len() > super::MAX_FINISHED_MOVES {
+            ended.pop_front();
+        }
+    }
+    manager.standing.lock().retain(|key, _| !finished.contains(key));
+    manager.tasks.lock().remove(&replica);
+    manager.node.serving.step_finished.notify_waiters();
+    let node = manager.node.clone();
+    // Delete the checkpoints. A later attempt would ignore them, so this is only cleanup.
+    tokio::spawn(async move {
+        let cleanup = async {
+            let branch = node.home.branch().await?;
+            for (fragment, site) in finished {
+                persist::remove(&*branch, &persist::checkpoint_key(site, fragment))?;
+            }
+            branch.commit().await
+        };
+        if let Err(error) = cleanup.await {
+            tracing::debug!(%error, "could not delete backfill checkpoint");
+        }
+    });
+}
+
+/// Removes checkpoints of finished backfills that a crash left behind.
+pub(super) async fn remove_obsolete_checkpoints(node: &Arc<NodeContext>) -> Result<()> {
+    let definitions = node.catalog.current.load_full();
+    let fragments = definitions.tables.values().flat_map(|t| &t.fragments);
+    let wanted: BTreeSet<Vec<u8>> =
+        fragments.flat_map(|f| f.joining.keys().map(|site| persist::checkpoint_key(*site, f.id))).collect();
+    let branch = node.home.branch().await?;
+    let ended: Vec<Vec<u8>> =
+        persist::keys(&*branch, persist::CHECKPOINTS)?.into_iter().filter(|key| !wanted.contains(key)).collect();
+    if ended.is_empty() {
+        branch.rollback();
+        return Ok(());
+    }
+    for key in ended {
+        persist::remove(&*branch, &key)?;
+    }
+    branch.commit().await.map(|_| ())
+}
+
+fn initial_checkpoint(member: &BackfillMember) -> BackfillCheckpoint {
+    BackfillCheckpoint::new(member.building.since, wall_clock())
+}
+
+/// Returns a replica's checkpoint from memory or from the store, or a new one.
+async fn load_checkpoint(manager: &ReplicaManager, member: &BackfillMember) -> Result<BackfillCheckpoint> {
+    let replica = (member.target.fragment, member.target.site);
+    let current = |checkpoint: &BackfillCheckpoint| checkpoint.since == member.building.since;
+    if let Some(status) = manager.standing(replica).filter(|s| current(&s.checkpoint)) {
+        return Ok(status.checkpoint);
+    }
+    let branch = manager.node.home.branch().await?;
+    let key = persist::checkpoint_key(replica.1, replica.0);
+    let stored =
+        persist::read::<BackfillCheckpoint>(&*branch, "backfill checkpoint", &key, checkpoint::FORMAT)?.filter(current);
+    branch.rollback();
+    let checkpoint = stored.unwrap_or_else(|| initial_checkpoint(member));
+    let status = BackfillStatus { checkpoint: checkpoint.clone(), error: None, failed: false };
+    manager.standing.lock().insert(replica, status);
+    Ok(checkpoint)
+}
+
+/// Stores a replica's checkpoint. The write can be asynchronous, because a checkpoint may lag behind the rows as long
+/// as it is never ahead.
+async fn save_checkpoint(
+    manager: &ReplicaManager,
+    target: BackfillTarget,
+    checkpoint: BackfillCheckpoint,
+) -> Result<()> {
+    let replica = (target.fragment, target.site);
+    let branch =
+        manager.node.home.site.begin(BranchOptions { synchronous_commit: false, ..BranchOptions::default() }).await?;
+    persist::write(&*branch, &persist::checkpoint_key(replica.1, replica.0), checkpoint::FORMAT, &checkpoint)?;
+    branch.commit().await?;
+    if let Some(status) = manager.standing.lock().get_mut(&replica) {
+        status.checkpoint = checkpoint;
+        status.failed = false;
+    }
+    Ok(())
+}
+
+fn record_error(manager: &ReplicaManager, replica: ReplicaKey, error: Error, failed: bool) {
+    if let Some(status) = manager.standing.lock().get_mut(&replica) {
+        status.error = Some(error);
+        status.failed = failed;
+    }
+}

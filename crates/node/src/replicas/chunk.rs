@@ -1,0 +1,176 @@
+//! One chunk of a backfill: a transaction that synchronizes or verifies a key range between two replicas.
+//!
+//! Lock order: the table lock in write mode, then rows on the first serving replica, then rows on the target replica.
+//! Writers use the same order. Before reading the target replica, both wait for partially applied commits that span the
+//! two replicas. While this transaction holds row locks, it never waits for a locked row on the serving replica. The
+//! chunk ends before that row instead.
+
+use super::checkpoint::{BackfillCheckpoint, BatchSizer, ChunkProgress, Pass};
+use super::compare::{ChunkDiff, compare};
+use crate::context::NodeContext;
+use crate::route;
+use crate::rows::{Describe, Key, read_run, row_change};
+use crate::serving::maintenance_options;
+use crate::transaction::Txn;
+use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, Row, Table, Value};
+use atoll_ports::cluster::{TableLock, Transaction as _};
+use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
+use std::sync::Arc;
+
+/// The replica being backfilled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct BackfillTarget {
+    pub(super) table: RelationId,
+    pub(super) fragment: FragmentId,
+    pub(super) site: atoll_model::SiteId,
+}
+
+/// The result of processing a chunk.
+pub(super) enum ChunkOutcome {
+    /// The chunk was committed.
+    Done(ChunkProgress),
+    /// Another transaction holds a lock on the next row.
+    Locked,
+    /// Verification found a difference between the replicas.
+    Differs(Error),
+    /// The backfill is no longer in the catalog.
+    Cancelled,
+}
+
+/// Processes the next chunk.
+pub(super) async fn run(
+    node: &Arc<NodeContext>,
+    target: BackfillTarget,
+    checkpoint: &BackfillCheckpoint,
+    sizer: BatchSizer,
+) -> Result<ChunkOutcome> {
+    let txn = Txn::begin(node, maintenance_options());
+    let outcome = process_chunk(node, &txn, target, checkpoint, sizer).await;
+    match outcome {
+        Ok(ChunkOutcome::Done(progress)) => {
+            txn.commit().await?;
+            Ok(ChunkOutcome::Done(progress))
+        }
+        other => {
+            txn.rollback();
+            other
+        }
+    }
+}
+
+async fn process_chunk(
+    node: &Arc<NodeContext>,
+    txn: &Arc<Txn>,
+    target: BackfillTarget,
+    checkpoint: &BackfillCheckpoint,
+    sizer: BatchSizer,
+) -> Result<ChunkOutcome> {
+    let Some(table) = txn.catalog().tables.get(&target.table).cloned() else { return Ok(ChunkOutcome::Cancelled) };
+    txn.lock_table(&table, TableLock::Write).await?;
+    let Some(at) = table.fragment_position(target.fragment) else { return Ok(ChunkOutcome::Cancelled) };
+    let Some(building) = table.fragments[at].joining.get(&target.site).copied() else {
+        return Ok(ChunkOutcome::Cancelled);
+    };
+    if building.since != checkpoint.since {
+        return Ok(ChunkOutcome::Cancelled);
+    }
+    let (source, target_replica) = (route::first_replica(&table, at)?, route::replica(&table, at, target.site)?);
+    let (source_branch, target_branch) =
+        (txn.branches().branch_at(source.site).await?, txn.branches().branch_at(target.site).await?);
+    let from = checkpoint.after.clone();
+    let serving = read_run(&*source_branch, &source, from.clone(), sizer.rows()).await?;
+    let target_run = read_run(&*target_branch, &target_replica, from, sizer.rows()).await?;
+    let mut chunk = compare(&table, &serving, &target_run)?;
+    if chunk.differing.is_empty() {
+        return Ok(ChunkOutcome::Done(ChunkProgress { end: chunk.end, rows: chunk.rows, written: 0 }));
+    }
+    // A difference between the runs may be caused by a partially applied commit.
+    txn.backfill().wait_for_partial_commits(&target_replica).await?;
+    let wanted = lock_serving(&*source_branch, &source, &mut chunk, sizer).await?;
+    if wanted.is_empty() {
+        return Ok(ChunkOutcome::Locked);
+    }
+    let found = txn.backfill().lock_backfill_rows(&target_replica, &*target_branch, &chunk.differing).await?;
+    let keyed = chunk.differing.iter().zip(found.into_iter().zip(wanted));
+    let changes: Vec<(&Key, RowChange)> =
+        keyed.filter_map(|(key, (current, wanted))| Some((key, row_change(current, wanted)?))).collect();
+    check_still_absent(txn, &*source_branch, (&source, &target_replica), &changes).await?;
+    if checkpoint.pass != Pass::Copy
+        && let Some((key, change)) = changes.first()
+    {
+        return Ok(ChunkOutcome::Differs(mismatch_error(&table, at, key, change)));
+    }
+    // A source that was restored since its last check must not overwrite newer rows.
+    node.sites.ownership.verify(source.site).await?;
+    let written = changes.len() as u64;
+    let changes = changes.into_iter().map(|(_, change)| change).collect();
+    txn.backfill().apply_image(&target_replica, &*target_branch, building.stale, changes).await?;
+    Ok(ChunkOutcome::Done(ChunkProgress { end: chunk.end, rows: chunk.rows, written }))
+}
+
+/// Locks the differing rows on the serving replica and returns their current values.
+///
+/// Truncates the chunk before the first row that another transaction has locked. The result is empty if that is the
+/// first row.
+async fn lock_serving(
+    branch: &dyn Branch,
+    source: &Replica,
+    chunk: &mut ChunkDiff,
+    sizer: BatchSizer,
+) -> Result<Vec<Option<Row>>> {
+    let wait = if sizer.may_wait_for_lock() { LockWait::Wait } else { LockWait::SkipLocked };
+    let locked = branch.lock(source, &chunk.differing, LockMode::Exclusive, wait).await?;
+    if let Some(held) = locked.iter().position(|row| !row.locked) {
+        chunk.differing.truncate(held);
+        chunk.end = chunk.differing.last().cloned();
+        // Later rows are counted with their own chunk.
+        chunk.rows = chunk.rows.min(held as u64);
+    }
+    let mut rows = Vec::with_capacity(chunk.differing.len());
+    for (locked, key) in locked.into_iter().zip(&chunk.differing) {
+        rows.push(match locked.row {
+            // Lock the missing key, so that it cannot be inserted.
+            None => branch.find_unique(source, None, key, LockMode::Exclusive).await?,
+            row => row,
+        });
+    }
+    Ok(rows)
+}
+
+/// Checks that the rows to be deleted are still absent from the serving replica.
+///
+/// A bulk load does not lock the keys that it inserts. Once this transaction has locked the row on the target replica,
+/// no other transaction can insert that key.
+async fn check_still_absent(
+    txn: &Txn,
+    branch: &dyn Branch,
+    (source, target_replica): (&Replica, &Replica),
+    changes: &[(&Key, RowChange)],
+) -> Result<()> {
+    let deleted = changes.iter().filter(|(_, change)| matches!(change, RowChange::Delete(_)));
+    let keys: Vec<Key> = deleted.map(|(key, _)| (*key).clone()).collect();
+    if keys.is_empty() {
+        return Ok(());
+    }
+    txn.backfill().wait_for_partial_commits(target_replica).await?;
+    let found = branch.lock(source, &keys, LockMode::Exclusive, LockWait::Wait).await?;
+    if found.iter().all(|locked| locked.row.is_none()) {
+        return Ok(());
+    }
+    Err(Error::new(
+        ErrorKind::SerializationFailure,
+        format!("rows were inserted into table \"{}\" concurrently", source.table.name),
+    ))
+}
+
+fn mismatch_error(table: &Table, at: usize, key: &[Value], change: &RowChange) -> Error {
+    let what = match change {
+        RowChange::Insert(_) => "is missing from the new replica",
+        RowChange::Delete(_) => "exists only in the new replica",
+        RowChange::Update { .. } => "is different in the new replica",
+    };
+    Error::new(ErrorKind::DataCorrupted, format!("the replicas of fragment \"{}\" differ", table.fragments[at].name))
+        .detail(format!("The row with key {} {what}.", table.describe(&table.key, key)))
+        .hint("The new replica was modified outside Atoll. Use CANCEL MOVE to drop it.")
+        .table(&table.name)
+}

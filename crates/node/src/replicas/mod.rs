@@ -1,0 +1,146 @@
+//! Online backfill of replicas: the targets of fragment moves, and replicas that were marked stale while their site was
+//! down.
+//!
+//! The catalog lists these replicas (`Fragment::joining`, `Fragment::behind`), and every writer also writes to the
+//! joining ones (`transaction/joining.rs`). This module supplies the rows that existed before. One task per replica
+//! scans the fragment in chunks, with one transaction per chunk ([`chunk`]). The task copies, verifies, and then
+//! promotes the replica in the catalog ([`backfill`]). [`compare`] and [`checkpoint`] contain the logic that needs no I/O.
+//! [`stale`] marks replicas stale when their site is down, and starts their catch-up when it returns.
+//!
+//! Invariants:
+//!
+//! - Every backfill is recorded in the catalog, so it resumes after a crash.
+//! - A replica serves only after a full verification pass has found no difference.
+//! - At most one task backfills a replica at a time.
+
+mod backfill;
+mod balance;
+mod checkpoint;
+mod chunk;
+mod compare;
+mod evacuate;
+mod leaderless;
+mod moves;
+mod recreate;
+mod repair;
+mod stale;
+
+pub(crate) use backfill::is_transient;
+pub(crate) use balance::{not_clustered_error, rebalance};
+pub(crate) use stale::mark_replicas_stale;
+
+pub(crate) use checkpoint::BatchSizer;
+pub(crate) use moves::{backfill_error, cancel_move, list_moves, move_fragment};
+
+pub(crate) use repair::{repair, report_lost_site};
+
+use crate::cluster_coordinator::ClusterCoordinator;
+use crate::context::{CatalogObserver, NodeContext};
+use crate::ownership::DataLossHandler;
+use atoll_macros::dyn_async;
+use atoll_model::{Error, FragmentId, Result, SiteId};
+use atoll_ports::cluster::MoveInfo;
+use atoll_ports::site::Site;
+use checkpoint::BackfillCheckpoint;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// Interval between checks for new work.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Number of finished moves retained for `atoll.moves`.
+const MAX_FINISHED_MOVES: usize = 100;
+
+/// Identifies a replica by fragment and site.
+pub(crate) type ReplicaKey = (FragmentId, SiteId);
+
+/// Runs the backfill tasks and tracks their progress.
+pub(crate) struct ReplicaManager {
+    node: Arc<NodeContext>,
+    /// Set if this node is the cluster's coordinator.
+    lead: Option<Arc<ClusterCoordinator>>,
+    /// The replicas that have a task. Replicas that move together are represented by the first one.
+    tasks: Mutex<BTreeSet<ReplicaKey>>,
+    /// The progress of each backfill.
+    standing: Mutex<BTreeMap<ReplicaKey, BackfillStatus>>,
+    /// The most recently finished moves.
+    ended: Mutex<VecDeque<MoveInfo>>,
+}
+
+/// The status of one backfill.
+#[derive(Clone)]
+struct BackfillStatus {
+    checkpoint: BackfillCheckpoint,
+    error: Option<Error>,
+    /// True if the backfill has failed and will not be retried.
+    failed: bool,
+}
+
+impl ReplicaManager {
+    pub(crate) fn new(node: Arc<NodeContext>, lead: Option<Arc<ClusterCoordinator>>) -> Arc<Self> {
+        Arc::new(ReplicaManager {
+            node,
+            lead,
+            tasks: Mutex::default(),
+            standing: Mutex::default(),
+            ended: Mutex::default(),
+        })
+    }
+
+    fn standing(&self, replica: ReplicaKey) -> Option<BackfillStatus> {
+        self.standing.lock().get(&replica).cloned()
+    }
+}
+
+impl CatalogObserver for ReplicaManager {
+    fn catalog_changed(self: Arc<Self>) {
+        let handler = Arc::downgrade(&self) as Weak<dyn DataLossHandler>;
+        self.node.sites.ownership.start_monitors(&handler, &self.node.catalog.current.load());
+    }
+}
+
+#[dyn_async]
+impl DataLossHandler for ReplicaManager {
+    fn uses_site(&self, site: SiteId) -> bool {
+        !self.node.coordinator.has_ended() && self.node.catalog.current.load().sites.contains_key(&site)
+    }
+
+    async fn site_lost_data(&self, site: SiteId, probe: &dyn Site) -> Result<()> {
+        report_lost_site(&self.node, site).await?;
+        // The order matters: an empty table must never stand in for a serving replica.
+        recreate::create_missing_tables(&self.node.catalog.current.load_full(), probe).await
+    }
+
+    async fn site_is_newer(&self, site: SiteId) -> Result<()> {
+        repair::rebuild_embedded_replicas(self, site).await
+    }
+}
+
+/// Handles site failures and starts a task for every pending backfill, until the node is dropped.
+pub(crate) async fn run(manager: Weak<ReplicaManager>) {
+    if let Some(manager) = manager.upgrade()
+        && let Err(error) = backfill::remove_obsolete_checkpoints(&manager.node).await
+    {
+        tracing::warn!(%error, "could not remove obsolete backfill checkpoints");
+    }
+    let mut warned = BTreeSet::new();
+    loop {
+        let wake = {
+            let Some(manager) = manager.upgrade() else { return };
+            stale::check_sites(&manager.node, &mut warned).await;
+            start_tasks(&manager);
+            manager.node.serving.wake.clone()
+        };
+        let _ = tokio::time::timeout(POLL_INTERVAL, wake.notified()).await;
+    }
+}
+
+fn start_tasks(manager: &Arc<ReplicaManager>) {
+    for (replica, _) in backfill::pending_backfills(&manager.node.catalog.current.load()) {
+        if manager.tasks.lock().insert(replica) {
+            tokio::spawn(backfill::run(Arc::downgrade(manager), replica));
+        }
+    }
+}

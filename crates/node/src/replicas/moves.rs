@@ -1,0 +1,141 @@
+//! MOVE FRAGMENT, CANCEL MOVE and the rows of `atoll.moves`.
+
+use super::checkpoint::Pass;
+use super::{ReplicaKey, ReplicaManager};
+use crate::context::NodeContext;
+use crate::serving::maintenance_options;
+use crate::term::NodeRequest;
+use crate::transaction::Txn;
+use atoll_model::{CatalogCommand, Error, ErrorKind, Result, SiteId, Table};
+use atoll_ports::cluster::{MoveInfo, MoveRequest, SiteInfo, Transaction as _};
+use atoll_ports::site::BranchOptions;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Lock timeout for starting or cancelling a move while the table is in use.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Starts a move, and waits for it to finish if requested.
+pub(crate) async fn move_fragment(manager: &ReplicaManager, order: MoveRequest) -> Result<()> {
+    let MoveRequest { table, fragment, from, to, wait } = order;
+    let begin = CatalogCommand::BeginMove { table: table.clone(), fragment: fragment.clone(), from, to: to.clone() };
+    wait_for_purge(&manager.node, &table, &fragment, &to).await;
+    apply(&manager.node, begin).await?;
+    let catalog = manager.node.catalog.latest();
+    let (found, position) = catalog.fragment_named(Some(&table), &fragment)?;
+    // The backfill task belongs to the root of the co-located tables.
+    let root = catalog.co_located(found.id).first().and_then(|id| catalog.tables.get(id)).unwrap_or(found);
+    let replica = (root.fragments[position].id, catalog.site(&to).map_or(SiteId(0), |s| s.id));
+    manager.node.serving.wake.notify_one();
+    if wait { wait_for_backfill(manager, replica, &fragment).await } else { Ok(()) }
+}
+
+/// Waits a limited time for an earlier replica on the target site to be purged.
+async fn wait_for_purge(node: &Arc<NodeContext>, table: &str, fragment: &str, to: &str) {
+    let catalog = node.catalog.latest();
+    let (Ok((table, position)), Some(site)) = (catalog.fragment_named(Some(table), fragment), catalog.site(to)) else {
+        return;
+    };
+    let group = catalog.co_located(table.id);
+    let fragments = || group.iter().filter_map(|id| Some(catalog.tables.get(id)?.fragments.get(position)?.id));
+    let deadline = tokio::time::Instant::now() + LOCK_TIMEOUT;
+    while fragments().any(|id| node.catalog.is_being_purged(site.id, id)) && tokio::time::Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+pub(super) async fn wait_for_backfill(manager: &ReplicaManager, replica: ReplicaKey, name: &str) -> Result<()> {
+    loop {
+        let state_changed = manager.node.serving.step_finished.notified();
+        tokio::pin!(state_changed);
+        state_changed.as_mut().enable();
+        let definitions = manager.node.catalog.current.load_full();
+        let fragment = definitions.fragment_by_id(replica.0).map(|(table, position)| &table.fragments[position]);
+        match fragment {
+            None => {
+                return Err(Error::new(
+                    ErrorKind::NotInPrerequisiteState,
+                    format!("fragment \"{name}\" was dropped or truncated during the move"),
+                )
+                .hint("The move of a truncated fragment continues. See atoll.moves."));
+            }
+            Some(f) if f.replicas.contains(&replica.1) => return Ok(()),
+            Some(f) if !f.all_replicas().any(|site| site == replica.1) => {
+                return Err(Error::new(
+                    ErrorKind::NotInPrerequisiteState,
+                    format!("the move of fragment \"{name}\" was cancelled"),
+                ));
+            }
+            Some(_) => {}
+        }
+        let failure = match manager.node.role.follower_term() {
+            None => backfill_error(manager, replica),
+            Some(term) => term.call_coordinator(&NodeRequest::BackfillError(replica.0, replica.1)).await?,
+        };
+        if let Some(error) = failure {
+            return Err(error);
+        }
+        // Poll as well, in case the state changes without a notification.
+        let _ = tokio::time::timeout(super::POLL_INTERVAL, state_changed).await;
+    }
+}
+
+/// Returns the error that stopped a backfill, if any. Must be called on the node that runs the backfill.
+pub(crate) fn backfill_error(manager: &ReplicaManager, replica: ReplicaKey) -> Option<Error> {
+    manager.standing(replica).filter(|status| status.failed)?.error
+}
+
+/// Cancels a move.
+pub(crate) async fn cancel_move(node: &Arc<NodeContext>, table: &str, fragment: &str) -> Result<()> {
+    apply(node, CatalogCommand::CancelMove { table: table.into(), fragment: fragment.into() }).await?;
+    node.serving.wake.notify_one();
+    node.serving.step_finished.notify_waiters();
+    Ok(())
+}
+
+async fn apply(node: &Arc<NodeContext>, command: CatalogCommand) -> Result<()> {
+    let txn = Txn::begin(node, BranchOptions { lock_timeout: LOCK_TIMEOUT, ..maintenance_options() });
+    txn.apply(command).await?;
+    txn.commit().await.map(|_| ())
+}
+
+/// Returns the rows of `atoll.moves`.
+pub(crate) fn list_moves(manager: &ReplicaManager) -> Vec<MoveInfo> {
+    let definitions = manager.node.catalog.current.load_full();
+    let site = |id: SiteId| definitions.site_name(id);
+    let mut all: Vec<MoveInfo> = manager.ended.lock().iter().cloned().collect();
+    let show = |table: &Table, position: usize, to: SiteId, replaces: Option<SiteId>, behind: bool| {
+        let fragment = &table.fragments[position];
+        let status = manager.standing((fragment.id, to));
+        let checkpoint = status.as_ref().map(|s| &s.checkpoint);
+        let state = match checkpoint.map(|c| c.pass) {
+            _ if behind && fragment.lost => "waiting for ACCEPT DATA LOSS",
+            _ if behind => "waiting for the site",
+            _ if status.as_ref().is_some_and(|s| s.failed) => "failed",
+            None => "starting",
+            Some(Pass::Copy) => "copying",
+            Some(Pass::Verify) => "verifying",
+            Some(Pass::Done) => "switching",
+        };
+        MoveInfo {
+            table: table.name.clone(),
+            fragment: fragment.name.clone(),
+            source: replaces.map(site),
+            target: site(to),
+            state: state.into(),
+            rows: checkpoint.map_or(0, |c| c.rows),
+            rows_estimated: manager.node.sites.statistics(table, fragment.id).rows,
+            rows_written: checkpoint.map_or(0, |c| c.written),
+            began: checkpoint.map(|c| c.began),
+            last_error: status.as_ref().and_then(|s| s.error.as_ref()).map(|e| e.message().to_owned()),
+        }
+    };
+    for table in definitions.tables.values() {
+        for (position, fragment) in table.fragments.iter().enumerate() {
+            all.extend(fragment.joining.iter().map(|(to, b)| show(table, position, *to, b.replaces, false)));
+            all.extend(fragment.behind.iter().map(|(to, b)| show(table, position, *to, b.replaces, true)));
+        }
+    }
+
+    all
+}

@@ -1,0 +1,389 @@
+//! Table locks: a table has either many row writers or one transaction that changes its definition.
+//!
+//! Invariants:
+//!
+//! - A holder of [`TableLock::Exclusive`] is the table's only writer.
+//! - A waiter for an exclusive lock blocks new writers, so it cannot starve.
+//! - If two writers both try to upgrade, the second fails with 40P01, because they would deadlock.
+//! - Every wait is registered, so that waiters can detect longer cycles, including those through row locks
+//!   (`deadlocks.rs`). The waiter that finds itself in a cycle aborts.
+
+use atoll_model::{Error, ErrorKind, RelationId, Result};
+use atoll_ports::cluster::TableLock;
+use parking_lot::{Mutex, RwLock};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// Time that a wait lasts before the first deadlock check.
+const FIRST_CHECK_DELAY: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A transaction's number.
+type Owner = u64;
+
+#[derive(Default)]
+struct LockState {
+    writers: Vec<Owner>,
+    exclusive: Option<Owner>,
+    /// Transactions waiting for an exclusive lock.
+    waiting: Vec<Owner>,
+    /// True if one of the writers is waiting to upgrade to an exclusive lock.
+    upgrading: bool,
+}
+
+#[derive(Default)]
+struct LockEntry {
+    state: Mutex<LockState>,
+    changed: Notify,
+}
+
+/// The lock that a transaction is waiting for.
+enum Wait {
+    Table(Arc<LockEntry>, TableLock),
+    /// The catalog lock.
+    Catalog,
+}
+
+/// The locks of all tables. Has one entry for each table that this process has written to.
+#[derive(Default)]
+pub(crate) struct TableLockManager {
+    entries: RwLock<HashMap<RelationId, Arc<LockEntry>>>,
+    waits: Mutex<HashMap<Owner, Wait>>,
+    /// The last transaction to acquire the catalog lock. A stale value is harmless, because a finished transaction
+    /// waits for nothing.
+    catalog_holder: AtomicU64,
+    /// Held during a deadlock check.
+    pub(crate) deadlock_check: Mutex<()>,
+}
+
+/// A table lock that is released on drop.
+pub(crate) struct TableLockGuard {
+    entry: Arc<LockEntry>,
+    owner: Owner,
+    pub(crate) table: RelationId,
+    pub(crate) lock: TableLock,
+}
+
+/// The parameters of a lock request.
+pub(crate) struct TableLockRequest<'a> {
+    pub(crate) owner: Owner,
+    /// The lock timeout. Zero means no timeout.
+    pub(crate) timeout: Duration,
+    /// Returns true if the owner is deadlocked.
+    pub(crate) deadlocked: &'a (dyn Fn() -> bool + Send + Sync),
+}
+
+impl TableLockManager {
+    fn entry(&self, table: RelationId) -> Arc<LockEntry> {
+        if let Some(entry) = self.entries.read().get(&table) {
+            return entry.clone();
+        }
+        self.entries.write().entry(table).or_default().clone()
+    }
+
+    /// Removes the unused entries of dropped tables.
+    pub(crate) fn retain(&self, exists: impl Fn(RelationId) -> bool) {
+        self.entries.write().retain(|id, entry| exists(*id) || Arc::strong_count(entry) > 1);
+    }
+
+    /// Acquires a lock that the caller does not hold yet.
+    pub(crate) async fn lock(
+        &self,
+        table: RelationId,
+        lock: TableLock,
+        request: &TableLockRequest<'_>,
+    ) -> Result<TableLockGuard> {
+        let entry = self.entry(table);
+        let owner = request.owner;
+        match lock {
+            TableLock::Write => {
+                let try_acquire = |s: &mut LockState| {
+                    let free = s.exclusive.is_none() && s.waiting.is_empty();
+                    if free {
+                        s.writers.push(owner);
+                    }
+                    free
+                };
+                self.acquire(&entry, lock, request, try_acquire).await?;
+            }
+            TableLock::Exclusive => {
+                let try_acquire = |s: &mut LockState| {
+                    let free = s.exclusive.is_none() && s.writers.is_empty();
+                    if free {
+                        s.exclusive = Some(owner);
+                    }
+                    free
+                };
+                entry.state.lock().waiting.push(owner);
+                let _waiting = ExclusiveWaitGuard(&entry, owner);
+                self.acquire(&entry, lock, request, try_acquire).await?;
+            }
+        }
+        Ok(TableLockGuard { entry, owner, table, lock })
+    }
+
+    /// Upgrades a held lock to exclusive mode.
+    pub(crate) async fn upgrade(
+        &self,
+        held: &Mutex<Vec<TableLockGuard>>,
+        table: RelationId,
+        request: &TableLockRequest<'_>,
+    ) -> Result<()> {
+        let entry = self.entry(table);
+        let owner = request.owner;
+        {
+            let mut state = entry.state.lock();
+            if state.upgrading {
+                return Err(deadlock(
+                    "Two transactions that have written to a table are both trying to change its definition.",
+                ));
+            }
+            state.upgrading = true;
+            state.waiting.push(owner);
+        }
+        let waiting = UpgradeGuard(ExclusiveWaitGuard(&entry, owner));
+        let try_acquire = |s: &mut LockState| {
+            let alone = s.exclusive.is_none() && s.writers.iter().all(|w| *w == owner);
+            if alone {
+                s.writers.clear();
+                s.exclusive = Some(owner);
+            }
+            alone
+        };
+        self.acquire(&entry, TableLock::Exclusive, request, try_acquire).await?;
+        drop(waiting);
+        if let Some(held) = held.lock().iter_mut().find(|h| h.table == table) {
+            held.lock = TableLock::Exclusive;
+        }
+        Ok(())
+    }
+
+    async fn acquire(
+        &self,
+        entry: &Arc<LockEntry>,
+        lock: TableLock,
+        request: &TableLockRequest<'_>,
+        mut try_acquire: impl FnMut(&mut LockState) -> bool,
+    ) -> Result<()> {
+        if try_acquire(&mut entry.state.lock()) {
+            return Ok(());
+        }
+        let _registered = self.register(request.owner, Wait::Table(entry.clone(), lock));
+        let acquired = async {
+            loop {
+                let changed = entry.changed.notified();
+                tokio::pin!(changed);
+                // Register for the notification before checking, so that no change is missed.
+                changed.as_mut().enable();
+                if try_acquire(&mut entry.state.lock()) {
+                    return;
+                }
+                changed.await;
+            }
+        };
+        wait_with_deadlock_checks(acquired, request).await
+    }
+
+    /// Acquires the catalog lock.
+    pub(crate) async fn lock_catalog<T>(
+        &self,
+        lock: impl Future<Output = T>,
+        request: &TableLockRequest<'_>,
+    ) -> Result<T> {
+        let _registered = self.register(request.owner, Wait::Catalog);
+        let locked = wait_with_deadlock_checks(lock, request).await?;
+        self.catalog_holder.store(request.owner, Ordering::Release);
+        Ok(locked)
+    }
+
+    /// Removes a transaction's wait from the wait-for graph.
+    pub(crate) fn cancel_wait(&self, owner: Owner) {
+        self.waits.lock().remove(&owner);
+    }
+
+    fn register(&self, owner: Owner, wait: Wait) -> WaitRegistration<'_> {
+        self.waits.lock().insert(owner, wait);
+        WaitRegistration(self, owner)
+    }
+
+    /// Returns the transactions that block `owner` on a table or catalog lock.
+    pub(crate) fn blockers(&self, owner: Owner) -> Vec<Owner> {
+        let waits = self.waits.lock();
+        let mut blockers = match waits.get(&owner) {
+            None => return vec![],
+            Some(Wait::Catalog) => vec![self.catalog_holder.load(Ordering::Acquire)],
+            Some(Wait::Table(entry, lock)) => {
+                let state = entry.state.lock();
+                let ahead = match lock {
+                    TableLock::Write => &state.waiting,
+                    TableLock::Exclusive => &state.writers,
+                };
+                state.exclusive.iter().chain(ahead).copied().collect()
+            }
+        };
+        blockers.retain(|b| *b != owner);
+        blockers
+    }
+}
+
+/// Awaits `future`, with periodic deadlock checks and the request's timeout.
+async fn wait_with_deadlock_checks<T>(future: impl Future<Output = T>, request: &TableLockRequest<'_>) -> Result<T> {
+    tokio::pin!(future);
+    let end = (!request.timeout.is_zero()).then(|| Instant::now() + request.timeout);
+    let mut next_check = Instant::now() + FIRST_CHECK_DELAY;
+    loop {
+        let until = end.map_or(next_check, |end| end.min(next_check));
+        if let Ok(done) = tokio::time::timeout_at(until, future.as_mut()).await {
+            return Ok(done);
+        }
+        if (request.deadlocked)() {
+            return Err(deadlock("This transaction and others are waiting for each other's table and row locks.")
+                .hint("Retry the transaction."));
+        }
+        if end.is_some_and(|end| Instant::now() >= end) {
+            return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout"));
+        }
+        next_check = Instant::now() + CHECK_INTERVAL;
+    }
+}
+
+fn deadlock(detail: &str) -> Error {
+    Error::new(ErrorKind::Deadlock, "deadlock detected").detail(detail.to_owned())
+}
+
+/// Unregisters a wait on drop.
+struct WaitRegistration<'a>(&'a TableLockManager, Owner);
+
+impl Drop for WaitRegistration<'_> {
+    fn drop(&mut self) {
+        self.0.waits.lock().remove(&self.1);
+    }
+}
+
+/// Removes a waiter for an exclusive lock from the queue on drop.
+struct ExclusiveWaitGuard<'a>(&'a LockEntry, Owner);
+
+impl Drop for ExclusiveWaitGuard<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        if let Some(at) = state.waiting.iter().position(|w| *w == self.1) {
+            state.waiting.swap_remove(at);
+        }
+        drop(state);
+        self.0.changed.notify_waiters();
+    }
+}
+
+struct UpgradeGuard<'a>(ExclusiveWaitGuard<'a>);
+
+impl Drop for UpgradeGuard<'_> {
+    fn drop(&mut self) {
+        self.0.0.state.lock().upgrading = false;
+    }
+}
+
+impl Drop for TableLockGuard {
+    fn drop(&mut self) {
+        let wake = {
+            let mut state = self.entry.state.lock();
+            match self.lock {
+                TableLock::Write => {
+                    if let Some(at) = state.writers.iter().position(|w| *w == self.owner) {
+                        state.writers.swap_remove(at);
+                    }
+                }
+                TableLock::Exclusive => state.exclusive = None,
+            }
+            !state.waiting.is_empty() || self.lock == TableLock::Exclusive
+        };
+        if wake {
+            self.entry.changed.notify_waiters();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const T: RelationId = RelationId(1);
+    const U: RelationId = RelationId(2);
+
+    fn never() -> bool {
+        false
+    }
+
+    fn short(owner: Owner) -> TableLockRequest<'static> {
+        TableLockRequest { owner, timeout: Duration::from_millis(20), deadlocked: &never }
+    }
+
+    fn long(owner: Owner) -> TableLockRequest<'static> {
+        TableLockRequest { owner, timeout: Duration::from_secs(10), deadlocked: &never }
+    }
+
+    #[tokio::test]
+    async fn write_locks_are_shared_and_block_exclusive_lock() -> Result<()> {
+        let locks = TableLockManager::default();
+        let one = locks.lock(T, TableLock::Write, &short(1)).await?;
+        let two = locks.lock(T, TableLock::Write, &short(2)).await?;
+        assert_eq!(
+            locks.lock(T, TableLock::Exclusive, &short(9)).await.map(|_| ()).map_err(|e| e.kind()),
+            Err(ErrorKind::LockTimeout)
+        );
+        // A waiter that has timed out does not block new writers.
+        let three = locks.lock(T, TableLock::Write, &short(3)).await?;
+        drop((one, two, three));
+        let exclusive = locks.lock(T, TableLock::Exclusive, &short(9)).await?;
+        assert_eq!(
+            locks.lock(T, TableLock::Write, &short(1)).await.map(|_| ()).map_err(|e| e.kind()),
+            Err(ErrorKind::LockTimeout)
+        );
+        drop(exclusive);
+        locks.lock(T, TableLock::Write, &short(1)).await?;
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn the_second_upgrade_is_a_deadlock() -> Result<()> {
+        let locks = Arc::new(TableLockManager::default());
+        let one = Arc::new(Mutex::new(vec![locks.lock(T, TableLock::Write, &short(1)).await?]));
+        let two = Mutex::new(vec![locks.lock(T, TableLock::Write, &short(2)).await?]);
+        let (g, o) = (locks.clone(), one.clone());
+        let first = tokio::spawn(async move { g.upgrade(&o, T, &long(1)).await });
+        while locks.entry(T).state.lock().waiting.is_empty() {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(locks.upgrade(&two, T, &long(2)).await.map_err(|e| e.kind()), Err(ErrorKind::Deadlock));
+        two.lock().clear();
+        first.await.map_err(|e| Error::internal(e.to_string()))??;
+        assert_eq!(one.lock()[0].lock, TableLock::Exclusive);
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn reports_blockers_and_breaks_cycle() -> Result<()> {
+        let locks = Arc::new(TableLockManager::default());
+        let one = locks.lock(T, TableLock::Write, &short(1)).await?;
+        let two = locks.lock(U, TableLock::Write, &short(2)).await?;
+        let g = locks.clone();
+        let waiting = tokio::spawn(async move { g.lock(U, TableLock::Exclusive, &long(1)).await });
+        while locks.blockers(1).is_empty() {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!((locks.blockers(1), locks.blockers(2)), (vec![2], vec![]));
+        let g = locks.clone();
+        let cycle = move || g.blockers(2).contains(&1) && g.blockers(1).contains(&2);
+        let request = TableLockRequest { owner: 2, timeout: Duration::ZERO, deadlocked: &cycle };
+        let rejected = locks.lock(T, TableLock::Exclusive, &request).await;
+        assert_eq!(rejected.map(|_| ()).map_err(|e| e.kind()), Err(ErrorKind::Deadlock));
+        drop(two);
+        waiting.await.map_err(|e| Error::internal(e.to_string()))??;
+        drop(one);
+        assert!(locks.blockers(1).is_empty() && locks.blockers(2).is_empty());
+        Ok(())
+    }
+}

@@ -1,0 +1,33 @@
+//! Counters of the rows written to each site, for `/metrics`.
+
+use atoll_ports::site::RowChange;
+use metrics::{Counter, counter};
+
+/// The write counters of one site, registered once.
+pub(crate) struct WriteMetrics {
+    inserts: Counter,
+    updates: Counter,
+    deletes: Counter,
+}
+
+impl WriteMetrics {
+    pub(crate) fn for_site(site: &str) -> Self {
+        let of = |operation| counter!("database_writes_total", "site" => site.to_owned(), "operation" => operation);
+        WriteMetrics { inserts: of("insert"), updates: of("update"), deletes: of("delete") }
+    }
+
+    pub(crate) fn count(&self, changes: &[RowChange]) {
+        for change in changes {
+            match change {
+                RowChange::Insert(_) => self.inserts.increment(1),
+                RowChange::Update { .. } => self.updates.increment(1),
+                RowChange::Delete(_) => self.deletes.increment(1),
+            }
+        }
+    }
+
+    /// Counts an update that was pushed down to the site.
+    pub(crate) fn count_update(&self) {
+        self.updates.increment(1);
+    }
+}

@@ -1,0 +1,265 @@
+//! Exposes the cluster metadata as a site. It is the transaction participant that stores the catalog and the commit
+//! decisions.
+//!
+//! A branch buffers its writes and commits them as one log command. Nothing is ever prepared here: the transaction
+//! coordinator uses this participant as the last agent, so its commit is the decision.
+//!
+//! Invariant: a branch sees all writes of earlier epochs, and this node's acknowledged commits. It starts only after
+//! this node's replica has applied the start of its epoch, and no write of an earlier epoch follows that in the log. To
+//! see other nodes' commits in the same epoch, call [`Consensus::wait_until_caught_up`] first.
+
+use super::Consensus;
+use super::commit::superseded;
+use super::peer::unavailable;
+use super::record::Value;
+use atoll_macros::dyn_async;
+use atoll_model::{
+    Error, ErrorKind, FragmentId, IndexId, ParticipantId, Result, Row, SiteEngine, SiteId, Table, Timestamp,
+    Value as Field,
+};
+use atoll_ports::session::BatchStream;
+use atoll_ports::site::{
+    Branch, BranchOptions, FinishOutcome, FragmentStatistics, LockMode, LockWait, LockedRow, Meta, PreparedName,
+    Replica, RowChange, ScanRequest, Site,
+};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Maximum time that a branch waits for this node to apply the start of its epoch.
+const EPOCH_START_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Creates the site for the transactions of `run` in `epoch`.
+pub(super) fn site(consensus: Arc<Consensus>, epoch: u64, run: u64) -> Arc<dyn Site> {
+    Arc::new(MetadataSite { consensus, epoch, run, branches: AtomicU64::new(0) })
+}
+
+#[derive(Debug)]
+struct MetadataSite {
+    consensus: Arc<Consensus>,
+    epoch: u64,
+    run: u64,
+    /// The number of branches started so far.
+    branches: AtomicU64,
+}
+
+#[dyn_async]
+impl Site for MetadataSite {
+    fn id(&self) -> SiteId {
+        SiteId(0)
+    }
+
+    fn engine(&self) -> SiteEngine {
+        SiteEngine::Embedded
+    }
+
+    fn participant(&self) -> ParticipantId {
+        ParticipantId(0)
+    }
+
+    async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
+        let mut register = self.consensus.peer.replica.register();
+        let begun = register.wait_for(|register| register.is_some_and(|register| register.epoch >= self.epoch));
+        let register = match timeout(EPOCH_START_TIMEOUT, begun).await {
+            Ok(Ok(register)) => *register,
+            _ => return Err(unavailable(format!("this node has not received the start of epoch {}", self.epoch))),
+        };
+        if register.is_none_or(|register| register.epoch != self.epoch) {
+            return Err(superseded(self.epoch));
+        }
+        Ok(Arc::new(MetadataBranch {
+            consensus: self.consensus.clone(),
+            epoch: self.epoch,
+            run: self.run,
+            number: self.branches.fetch_add(1, Ordering::Relaxed) + 1,
+            read_only: options.read_only,
+            state: Mutex::default(),
+        }))
+    }
+
+    fn statistics(&self, _: FragmentId) -> FragmentStatistics {
+        FragmentStatistics::default()
+    }
+
+    async fn purge(&self, _: FragmentId) -> Result<()> {
+        Err(no_rows())
+    }
+
+    async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
+        Ok(vec![])
+    }
+
+    async fn finish(&self, _: &PreparedName, _: bool) -> Result<FinishOutcome> {
+        Ok(FinishOutcome::Missing)
+    }
+}
+
+fn no_rows() -> Error {
+    Error::internal("row operations are not supported on the cluster metadata")
+}
+
+struct MetadataBranch {
+    consensus: Arc<Consensus>,
+    epoch: u64,
+    run: u64,
+    number: u64,
+    read_only: bool,
+    state: Mutex<BranchState>,
+}
+
+#[derive(Default)]
+struct BranchState {
+    /// The writes in order, so that a savepoint is an index into this list.
+    writes: Vec<(Vec<u8>, Option<Value>)>,
+    /// True if a write was rejected. The branch must then not commit.
+    write_rejected: bool,
+    ended: bool,
+}
+
+impl MetadataBranch {
+    /// Reads the replica's values. Fails if the epoch has ended.
+    fn read<T>(&self, reader: impl FnOnce(&BTreeMap<Vec<u8>, Value>) -> T) -> Result<T> {
+        let seen =
+            self.consensus.peer.replica.read(|state| (state.head.epoch() == self.epoch).then(|| reader(&state.values)));
+        seen.ok_or_else(|| superseded(self.epoch))
+    }
+
+    fn end(&self) -> Result<BranchState> {
+        let mut work = self.state.lock();
+        if work.ended {
+            return Err(Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended"));
+        }
+        Ok(std::mem::replace(&mut *work, BranchState { ended: true, ..BranchState::default() }))
+    }
+}
+
+#[dyn_async]
+impl Branch for MetadataBranch {
+    fn snapshot(&self) -> Timestamp {
+        self.consensus.peer.replica.timestamp()
+    }
+
+    fn begin_statement(&self) {}
+
+    async fn take_snapshot(&self) -> Result<()> {
+        Ok(())
+    }
+
+    async fn get(&self, _: &Replica, _: &[Field]) -> Result<Option<Row>> {
+        Err(no_rows())
+    }
+
+    fn scan(&self, _: &Replica, _: ScanRequest) -> Result<BatchStream> {
+        Err(no_rows())
+    }
+
+    async fn lock(&self, _: &Replica, _: &[Vec<Field>], _: LockMode, _: LockWait) -> Result<Vec<LockedRow>> {
+        Err(no_rows())
+    }
+
+    async fn find_unique(&self, _: &Replica, _: Option<IndexId>, _: &[Field], _: LockMode) -> Result<Option<Row>> {
+        Err(no_rows())
+    }
+
+    async fn apply(&self, _: &Replica, _: Vec<RowChange>) -> Result<()> {
+        Err(no_rows())
+    }
+
+    async fn build_index(&self, _: &Replica, _: IndexId) -> Result<()> {
+        Err(no_rows())
+    }
+
+    async fn define(&self, _: &Replica, _: Option<&Table>) -> Result<()> {
+        Err(no_rows())
+    }
+
+    fn meta(&self) -> Option<&dyn Meta> {
+        Some(self)
+    }
+
+    fn lock_owner(&self) -> u64 {
+        self.number
+    }
+
+    fn blocked_by(&self) -> Vec<u64> {
+        vec![]
+    }
+
+    fn savepoint(&self) -> u64 {
+        self.state.lock().writes.len() as u64
+    }
+
+    fn rollback_to(&self, savepoint: u64) {
+        // No savepoint is ever too large for `usize`.
+        self.state.lock().writes.truncate(usize::try_from(savepoint).unwrap_or(usize::MAX));
+    }
+
+    fn has_writes(&self) -> bool {
+        !self.state.lock().writes.is_empty()
+    }
+
+    fn has_locks(&self) -> bool {
+        self.has_writes()
+    }
+
+    async fn commit(&self) -> Result<Timestamp> {
+        let BranchState { writes, write_rejected, .. } = self.end()?;
+        if write_rejected {
+            return Err(Error::new(ErrorKind::ReadOnlyTransaction, "cannot write in a read-only transaction"));
+        }
+        if writes.is_empty() {
+            return Ok(self.snapshot());
+        }
+        // The last write to each key wins.
+        let changes: BTreeMap<_, _> = writes.into_iter().collect();
+        let (consensus, epoch, run) = (self.consensus.clone(), self.epoch, self.run);
+        // Use a separate task, so that the commit continues if the caller is cancelled.
+        let committing = tokio::spawn(async move { consensus.commit(epoch, run, changes.into_iter().collect()).await });
+        committing.await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
+    }
+
+    async fn prepare(&self, _: &PreparedName) -> Result<()> {
+        Err(Error::unsupported("preparing a transaction on the cluster metadata is not supported"))
+    }
+
+    fn rollback(&self) {
+        *self.state.lock() = BranchState { ended: true, ..BranchState::default() };
+    }
+}
+
+impl Meta for MetadataBranch {
+    fn put(&self, key: &[u8], value: Option<Vec<u8>>) {
+        let mut work = self.state.lock();
+        work.write_rejected |= self.read_only;
+        work.writes.push((key.to_vec(), value.map(Value::from)));
+    }
+
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        let own =
+            self.state.lock().writes.iter().rev().find(|(written, _)| written == key).map(|(_, value)| value.clone());
+        let value = match own {
+            Some(own) => own,
+            None => self.read(|values| values.get(key).cloned())?,
+        };
+        Ok(value.map(|value| value.to_vec()))
+    }
+
+    fn list(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        let mut all: BTreeMap<Vec<u8>, Option<Value>> = self.read(|values| {
+            let from = values.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+            let matching = from.take_while(|(key, _)| key.starts_with(prefix));
+            matching.map(|(key, value)| (key.clone(), Some(value.clone()))).collect()
+        })?;
+        let work = self.state.lock();
+        all.extend(work.writes.iter().filter(|(key, _)| key.starts_with(prefix)).cloned());
+        Ok(all.into_iter().filter_map(|(key, value)| Some((key, value?.to_vec()))).collect())
+    }
+
+    fn require_durable(&self) {
+        // Every commit here is durable.
+    }
+}

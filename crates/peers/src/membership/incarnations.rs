@@ -1,0 +1,93 @@
+//! Numbers this node's incarnations and counts those that ended without leaving the cluster.
+//!
+//! Invariant: an incarnation number is durable before it is used, so it is never reused.
+
+use crate::records::Records;
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_storage::Store;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// The name of the record in the store.
+const RUN: &str = "run";
+
+/// The node's own record of one incarnation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct IncarnationRecord {
+    /// The incarnation number, which increases with each start. A new data directory starts at the Unix time in
+    /// seconds, because peers may have recorded incarnations from an earlier directory of this node as having left.
+    pub number: u32,
+    /// The number of earlier incarnations that ended without leaving the cluster.
+    pub crashes: u32,
+    left: bool,
+}
+
+impl IncarnationRecord {
+    /// Starts the next incarnation of the node that owns `store`.
+    ///
+    /// # Errors
+    /// Returns the store's errors, and `ProgramLimit` if the 32-bit incarnation numbers are exhausted.
+    pub async fn begin(store: &Arc<Store>) -> Result<IncarnationRecord> {
+        IncarnationRecord::begin_after(store, None).await
+    }
+
+    /// Like [`IncarnationRecord::begin`], but with a number above `known`. That is the last incarnation recorded by the cluster,
+    /// which a restored store no longer has.
+    pub(crate) async fn begin_after(store: &Arc<Store>, known: Option<u32>) -> Result<IncarnationRecord> {
+        let records = Records::open(store)?;
+        let mut run = match records.read::<IncarnationRecord>(RUN)? {
+            None => IncarnationRecord { number: initial_number(), crashes: 0, left: false },
+            Some(last) => IncarnationRecord {
+                number: last.number.checked_add(1).ok_or_else(exhausted)?,
+                crashes: last.crashes.saturating_add(u32::from(!last.left)),
+                left: false,
+            },
+        };
+        run.number = run.number.max(known.unwrap_or(0).checked_add(1).ok_or_else(exhausted)?);
+        records.write(RUN, &run).await?;
+        Ok(run)
+    }
+
+    /// Records that this incarnation left the cluster cleanly, so that it does not count as a crash.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be written.
+    pub async fn end(self, store: &Arc<Store>) -> Result<()> {
+        Records::open(store)?.write(RUN, &IncarnationRecord { left: true, ..self }).await
+    }
+}
+
+/// Returns an initial number that exceeds the incarnations of any earlier data directory. This works until 2106.
+fn initial_number() -> u32 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u32::try_from(since.as_secs()).unwrap_or(u32::MAX / 2).max(1)
+}
+
+fn exhausted() -> Error {
+    Error::new(ErrorKind::ProgramLimit, "incarnation numbers of this node are exhausted")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use atoll_storage::StoreOptions;
+
+    #[tokio::test]
+    async fn counts_incarnations_and_crashes() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let mut seen = vec![];
+        for leaves in [false, false, true, false] {
+            let store = Arc::new(Store::open(dir.path(), StoreOptions::default())?);
+            let run = IncarnationRecord::begin(&store).await?;
+            seen.push((run.number, run.crashes));
+            if leaves {
+                run.end(&store).await?;
+            }
+        }
+        let first = seen[0].0;
+        assert!(first > 1_000_000_000, "the first number {first} could collide with an earlier data directory");
+        assert_eq!(seen, [(first, 0), (first + 1, 1), (first + 2, 2), (first + 3, 2)]);
+        Ok(())
+    }
+}

@@ -1,0 +1,344 @@
+//! Executes a site query from another node against this node's replicas.
+//!
+//! Invariant: the rebuilt plan is equivalent to the plan from which [`super::block`] created the query. All nodes use
+//! the same rules and functions, so the result is the same as the requesting node would have computed.
+
+use crate::pg::functions::SUM_FUNCTION;
+use crate::read::access::AccessPath;
+use crate::read::error::{external, map_error};
+use crate::read::predicate;
+use crate::read::scan::{FragmentScanExec, Reader, ScanPart};
+use crate::read::size::estimate_filtered_rows;
+use crate::read::workspace::Workspace;
+use crate::rows;
+use async_trait::async_trait;
+use atoll_model::{Error, Table};
+use atoll_ports::cluster::FragmentRef;
+use atoll_ports::query::{
+    Aggregate, Arithmetic, Comparison, SiteExpr, SiteQuery, SortKey, Source, SourceJoin, WindowFunction,
+};
+use atoll_ports::session::BatchStream;
+use atoll_ports::site::{Branch, FragmentStatistics, Replica};
+use datafusion::arrow::datatypes::{Schema, SchemaRef};
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::{Column, JoinType, Result, TableReference};
+use datafusion::datasource::provider_as_source;
+use datafusion::functions::expr_fn::coalesce;
+use datafusion::functions_aggregate::{bool_and_or, count};
+use datafusion::functions_window::expr_fn::{dense_rank, rank, row_number};
+use datafusion::logical_expr::expr::{AggregateFunction, Sort as SortExpr, WindowFunction as WindowCall};
+use datafusion::logical_expr::{
+    AggregateUDF, Case, Expr, ExprFunctionExt, Like, LogicalPlan, LogicalPlanBuilder, Operator, Sort,
+    TableProviderFilterPushDown, TableScan, TableType, WindowFrame, WindowFunctionDefinition, binary_expr, cast, lit,
+};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::empty::EmptyExec;
+use std::fmt;
+use std::sync::Arc;
+
+impl Workspace {
+    /// Starts executing a query over the replicas that `branch` reads. The scans have started when this returns, so
+    /// they see the branch's state at that point. `size` estimates the size of a replica.
+    ///
+    /// # Errors
+    /// Returns planning errors and errors from the replicas' site.
+    pub async fn execute_site_query(
+        &self,
+        branch: &Arc<dyn Branch>,
+        query: &SiteQuery,
+        size: impl Fn(&Replica) -> FragmentStatistics,
+    ) -> atoll_model::Result<BatchStream> {
+        let state = &*self.template;
+        let plan = plan(branch, query, size).and_then(|plan| state.optimize(&plan)).map_err(map_error)?;
+        let plan = self.create_physical_plan(state, &plan).await?;
+        self.start(state, plan).map(|(_, batches)| batches)
+    }
+}
+
+fn plan(
+    branch: &Arc<dyn Branch>,
+    query: &SiteQuery,
+    size: impl Fn(&Replica) -> FragmentStatistics,
+) -> Result<LogicalPlan> {
+    let mut translator = ExprTranslator { sources: &query.sources, computed: vec![] };
+    let mut joined: Option<LogicalPlanBuilder> = None;
+    for (at, source) in query.sources.iter().enumerate() {
+        let replicas = provider_as_source(Arc::new(ReplicaProvider::new(branch, source, &size)));
+        let scan = LogicalPlanBuilder::scan(source_name(at), replicas, None)?;
+        joined = Some(match (joined, &source.join) {
+            (None, _) => scan,
+            (Some(before), SourceJoin::First) => before.cross_join(scan.build()?)?,
+            (Some(before), SourceJoin::Inner(on)) => {
+                before.join_on(scan.build()?, JoinType::Inner, translator.translate_all(on)?)?
+            }
+            (Some(before), SourceJoin::Left(on)) => {
+                before.join_on(scan.build()?, JoinType::Left, translator.translate_all(on)?)?
+            }
+        });
+    }
+    let mut plan = joined.ok_or_else(|| external(Error::internal("site query has no source table")))?;
+    plan = filtered(plan, translator.translate_all(&query.filter)?)?;
+    if let Some(keys) = &query.group {
+        let values = collect_matching(query, |e| matches!(e, SiteExpr::Aggregate { .. }));
+        let (groups, mut aggregates) =
+            (translator.translate_aliased("group", keys)?, translator.translate_aliased("value", &values)?);
+        if groups.is_empty() && aggregates.is_empty() {
+            aggregates.push(count::count(lit(1)));
+        }
+        plan = plan.aggregate(groups, aggregates)?;
+        translator.mark_computed("group", keys);
+        translator.mark_computed("value", &values);
+        plan = filtered(plan, translator.translate_all(&query.having)?)?;
+    }
+    let windows = collect_matching(query, |e| matches!(e, SiteExpr::Window { .. }));
+    // Add one node per function, because DataFusion assumes that all window functions in a node use the same ordering.
+    for window in translator.translate_aliased("window", &windows)? {
+        plan = plan.window([window])?;
+    }
+    translator.mark_computed("window", &windows);
+    if !query.order.is_empty() {
+        // Bypass the builder, which mistakes a sort key that is also a condition for a column.
+        let sort = Sort { expr: translator.order(&query.order)?, input: Arc::new(plan.build()?), fetch: None };
+        plan = LogicalPlanBuilder::from(LogicalPlan::Sort(sort));
+    }
+    if query.offset > 0 || query.limit.is_some() {
+        let rows = |n: u64| usize::try_from(n).unwrap_or(usize::MAX);
+        plan = plan.limit(rows(query.offset), query.limit.map(rows))?;
+    }
+    let outputs = query.outputs.iter().map(|output| Ok(translator.expr(&output.expr)?.alias(&output.name)));
+    let mut outputs = outputs.collect::<Result<Vec<_>>>()?;
+    if outputs.is_empty() {
+        // Only the row count matters, so the value is never read.
+        outputs.push(lit(true).alias("row"));
+    }
+    plan.project(outputs)?.build()
+}
+
+fn filtered(plan: LogicalPlanBuilder, conditions: Vec<Expr>) -> Result<LogicalPlanBuilder> {
+    match conditions.into_iter().reduce(Expr::and) {
+        Some(condition) => plan.filter(condition),
+        None => Ok(plan),
+    }
+}
+
+/// Collects the distinct matching subexpressions from the query's outputs, HAVING and ORDER BY.
+fn collect_matching(query: &SiteQuery, is_match: fn(&SiteExpr) -> bool) -> Vec<SiteExpr> {
+    fn visit(expr: &SiteExpr, is_match: fn(&SiteExpr) -> bool, found: &mut Vec<SiteExpr>) {
+        if !is_match(expr) {
+            expr.children().into_iter().for_each(|part| visit(part, is_match, found));
+        } else if !found.contains(expr) {
+            found.push(expr.clone());
+        }
+    }
+    let mut all = vec![];
+    let order = query.order.iter().map(|key| &key.expr);
+    let exprs = query.outputs.iter().map(|output| &output.expr).chain(&query.having).chain(order);
+    exprs.for_each(|expr| visit(expr, is_match, &mut all));
+    all
+}
+
+fn source_name(at: usize) -> TableReference {
+    TableReference::bare(format!("s{at}"))
+}
+
+/// Translates site query expressions into expressions over the plan built so far.
+struct ExprTranslator<'a> {
+    sources: &'a [Source],
+    /// Expressions that the plan has already computed, each with its output column.
+    computed: Vec<(SiteExpr, Expr)>,
+}
+
+impl ExprTranslator<'_> {
+    fn translate_aliased(&self, prefix: &str, exprs: &[SiteExpr]) -> Result<Vec<Expr>> {
+        exprs.iter().enumerate().map(|(at, expr)| Ok(self.expr(expr)?.alias(format!("{prefix} {at}")))).collect()
+    }
+
+    /// Records that the plan now computes the expressions returned by [`ExprTranslator::translate_aliased`].
+    fn mark_computed(&mut self, prefix: &str, exprs: &[SiteExpr]) {
+        let column = |at: usize| Expr::Column(Column::new_unqualified(format!("{prefix} {at}")));
+        self.computed.extend(exprs.iter().enumerate().map(|(at, expr)| (expr.clone(), column(at))));
+    }
+
+    fn translate_all(&self, exprs: &[SiteExpr]) -> Result<Vec<Expr>> {
+        exprs.iter().map(|expr| self.expr(expr)).collect()
+    }
+
+    fn order(&self, keys: &[SortKey]) -> Result<Vec<SortExpr>> {
+        keys.iter().map(|key| Ok(self.expr(&key.expr)?.sort(!key.descending, key.nulls_first))).collect()
+    }
+
+    fn expr(&self, expr: &SiteExpr) -> Result<Expr> {
+        if let Some((_, known)) = self.computed.iter().find(|(known, _)| known == expr) {
+            return Ok(known.clone());
+        }
+        Ok(match expr {
+            SiteExpr::Column { source, position, .. } => {
+                let column = self.sources.get(*source).and_then(|s| s.replica.table.columns.get(*position));
+                let column =
+                    column.ok_or_else(|| external(Error::internal("site query references an unknown column")))?;
+                Expr::Column(Column::new(Some(source_name(*source)), &column.name))
+            }
+            SiteExpr::Value(ty, value) => Expr::Literal(rows::to_scalar(ty, value).map_err(external)?, None),
+            SiteExpr::Compare(op, left, right) => binary_expr(self.expr(left)?, comparison(*op), self.expr(right)?),
+            SiteExpr::And(parts) => {
+                self.translate_all(parts)?.into_iter().reduce(Expr::and).unwrap_or_else(|| lit(true))
+            }
+            SiteExpr::Or(parts) => {
+                self.translate_all(parts)?.into_iter().reduce(Expr::or).unwrap_or_else(|| lit(false))
+            }
+            SiteExpr::Not(inner) => Expr::Not(Box::new(self.expr(inner)?)),
+            SiteExpr::IsNull(inner) => self.expr(inner)?.is_null(),
+            SiteExpr::In(value, list) => self.expr(value)?.in_list(self.translate_all(list)?, false),
+            SiteExpr::Like(value, pattern) => {
+                let (value, pattern) = (Box::new(self.expr(value)?), Box::new(self.expr(pattern)?));
+                Expr::Like(Like::new(false, value, pattern, None, false))
+            }
+            SiteExpr::Arithmetic(op, left, right, _) => {
+                let operator = match op {
+                    Arithmetic::Add => Operator::Plus,
+                    Arithmetic::Subtract => Operator::Minus,
+                    Arithmetic::Multiply => Operator::Multiply,
+                };
+                binary_expr(self.expr(left)?, operator, self.expr(right)?)
+            }
+            SiteExpr::Case { branches, otherwise, .. } => {
+                let branches = branches.iter().map(|(when, then)| {
+                    let (when, then) = (self.expr(when)?, self.expr(then)?);
+                    Ok((Box::new(when), Box::new(then)))
+                });
+                let otherwise = otherwise.as_deref().map(|e| self.expr(e).map(Box::new)).transpose()?;
+                Expr::Case(Case::new(None, branches.collect::<Result<_>>()?, otherwise))
+            }
+            SiteExpr::Coalesce(parts, _) => coalesce(self.translate_all(parts)?),
+            SiteExpr::Widen(inner, ty) => cast(self.expr(inner)?, ty.arrow()),
+            SiteExpr::Aggregate { function, argument, distinct, .. } => {
+                let argument = self.argument(argument.as_deref())?;
+                let call = AggregateFunction::new_udf(aggregate(*function), argument, *distinct, None, vec![], None);
+                Expr::AggregateFunction(call)
+            }
+            SiteExpr::Window { function, partition, order, .. } => {
+                let call = match function {
+                    WindowFunction::RowNumber => row_number(),
+                    WindowFunction::Rank => rank(),
+                    WindowFunction::DenseRank => dense_rank(),
+                    WindowFunction::Aggregate(function, argument) => {
+                        let function = WindowFunctionDefinition::AggregateUDF(aggregate(*function));
+                        Expr::from(WindowCall::new(function, self.argument(argument.as_deref())?))
+                    }
+                };
+                // SQL's default frame: all rows without ORDER BY, otherwise up to the current row's last peer.
+                let frame = WindowFrame::new((!order.is_empty()).then_some(false));
+                call.partition_by(self.translate_all(partition)?)
+                    .order_by(self.order(order)?)
+                    .window_frame(frame)
+                    .build()?
+            }
+        })
+    }
+
+    fn argument(&self, argument: Option<&SiteExpr>) -> Result<Vec<Expr>> {
+        Ok(vec![argument.map_or_else(|| Ok(lit(1i64)), |argument| self.expr(argument))?])
+    }
+}
+
+fn aggregate(function: Aggregate) -> Arc<AggregateUDF> {
+    match function {
+        Aggregate::Count => count::count_udaf(),
+        Aggregate::Sum => SUM_FUNCTION.clone(),
+        Aggregate::Min => crate::pg::functions::MIN.clone(),
+        Aggregate::Max => crate::pg::functions::MAX.clone(),
+        Aggregate::Every => bool_and_or::bool_and_udaf(),
+        Aggregate::Any => bool_and_or::bool_or_udaf(),
+    }
+}
+
+fn comparison(op: Comparison) -> Operator {
+    match op {
+        Comparison::Equal => Operator::Eq,
+        Comparison::NotEqual => Operator::NotEq,
+        Comparison::Less => Operator::Lt,
+        Comparison::LessOrEqual => Operator::LtEq,
+        Comparison::Greater => Operator::Gt,
+        Comparison::GreaterOrEqual => Operator::GtEq,
+    }
+}
+
+/// A DataFusion table provider over replicas of one table.
+pub(super) struct ReplicaProvider {
+    branch: Arc<dyn Branch>,
+    replicas: Arc<[Replica]>,
+    sizes: Vec<FragmentStatistics>,
+    schema: SchemaRef,
+}
+
+impl ReplicaProvider {
+    fn new(branch: &Arc<dyn Branch>, source: &Source, size: impl Fn(&Replica) -> FragmentStatistics) -> Self {
+        let replicas: Arc<[Replica]> =
+            source.fragments().map(|fragment| Replica { fragment, ..source.replica.clone() }).collect();
+        let fields = source.replica.table.columns.iter().map(|c| c.ty.field(&c.name, !c.not_null));
+        ReplicaProvider {
+            branch: branch.clone(),
+            sizes: replicas.iter().map(size).collect(),
+            schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())),
+            replicas,
+        }
+    }
+
+    fn table(&self) -> &Arc<Table> {
+        &self.replicas[0].table
+    }
+
+    /// Returns the estimated number of rows that a scan reads.
+    pub(super) fn rows(&self, scan: &TableScan) -> u64 {
+        estimate_filtered_rows(self.table(), scan, self.sizes.iter().map(|size| size.rows).sum())
+    }
+}
+
+impl fmt::Debug for ReplicaProvider {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Copies").field("table", &self.table().name).finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+impl TableProvider for ReplicaProvider {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let table = self.table();
+        let columns = projection.cloned().unwrap_or_else(|| (0..table.columns.len()).collect());
+        let schema = Arc::new(self.schema.project(&columns)?);
+        let rows = self.sizes.iter().map(|size| size.rows).max().unwrap_or(0);
+        let domains = predicate::domains(table, filters);
+        let access = AccessPath::choose(table, &domains, rows);
+        if access.ranges.is_empty() {
+            return Ok(Arc::new(EmptyExec::new(schema)));
+        }
+        let part = |(replica, statistics): (&Replica, &FragmentStatistics)| ScanPart {
+            fragment: FragmentRef { table: replica.table.clone(), at: 0 },
+            site: replica.site,
+            statistics: *statistics,
+        };
+        let parts = self.replicas.iter().zip(&self.sizes).map(part).collect();
+        let reader = Reader::Branch(self.branch.clone(), self.replicas.clone());
+        let batch_size = state.config_options().execution.batch_size.get();
+        let scan = FragmentScanExec::new(reader, parts, columns, schema, access, limit, batch_size);
+        Ok(Arc::new(scan.with_domains(domains)))
+    }
+}

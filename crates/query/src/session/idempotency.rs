@@ -1,0 +1,165 @@
+//! Stored responses for idempotent requests. A retried request changes nothing and gets the original response.
+//!
+//! Invariant: a response is committed atomically with its request's writes. Looking up a response locks its key until
+//! the transaction ends, so concurrent duplicates are serialized. A broker commits independently. In that case the key
+//! is committed before the events are sent and the response afterwards, so events are never sent twice.
+
+use super::{SqlSession, control};
+use crate::broker::OutgoingEvents;
+use crate::pg::parse::{self, Statement};
+use crate::{clock, dml};
+use atoll_model::{CatalogCommand, Error, ErrorKind, Outcome, RESPONSES_TABLE, Result, Table, Value};
+use atoll_ports::cluster::{TableLock, Transaction};
+use atoll_ports::session::{RequestKey, StoredResponse};
+use atoll_ports::site::RowChange;
+use datafusion::sql::sqlparser::ast::Statement as Ast;
+use std::sync::Arc;
+
+/// How a statement affects a request with an idempotency key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    /// The statement can safely run again.
+    Repeatable,
+    /// The statement writes in the request's transaction.
+    Write,
+    /// The statement begins or ends a transaction, which separates the writes from the stored response.
+    TransactionControl,
+    /// The statement changes the cluster outside any transaction.
+    NonTransactional,
+}
+
+impl Effect {
+    fn of(statement: &Statement) -> Effect {
+        match statement {
+            Statement::Sql(ast) => Effect::of_sql(ast),
+            Statement::Vacuum { .. }
+            | Statement::Analyze { .. }
+            | Statement::Checkpoint
+            | Statement::SetConstraints { .. }
+            | Statement::CreateExtension
+            | Statement::Verify { .. } => Effect::Repeatable,
+            other if control::is_atoll_control(other) => Effect::NonTransactional,
+            _ => Effect::Write,
+        }
+    }
+
+    fn of_sql(ast: &Ast) -> Effect {
+        match ast {
+            Ast::StartTransaction { .. } | Ast::Commit { .. } | Ast::Rollback { .. } => Effect::TransactionControl,
+            // Each request has its own session, so EXECUTE can only run what the same request has prepared.
+            Ast::Prepare { statement, .. } => Effect::of_sql(statement),
+            Ast::Query(query) if !dml::changes_rows(query) => Effect::Repeatable,
+            Ast::Explain { .. } => Effect::Repeatable,
+            other if control::is_control(other) => Effect::Repeatable,
+            _ => Effect::Write,
+        }
+    }
+}
+
+/// Returns true if a request with this SQL text and an idempotency key needs a stored response.
+///
+/// # Errors
+/// Syntax errors, or SQLSTATE 0A000 if its writes would not commit atomically with the response.
+pub(super) fn needs_stored_response(sql: &str) -> Result<bool> {
+    let effects: Vec<Effect> = parse::parse(sql)?.iter().map(|item| Effect::of(&item.statement)).collect();
+    if effects.contains(&Effect::NonTransactional) {
+        return Err(Error::unsupported(
+            "Idempotency-Key is not supported for statements that run outside a transaction",
+        )
+        .hint("Omit the header, and check the state of the cluster before you retry."));
+    }
+    let writes = effects.contains(&Effect::Write);
+    if writes && effects.contains(&Effect::TransactionControl) {
+        return Err(Error::unsupported("Idempotency-Key is not supported together with BEGIN, COMMIT or ROLLBACK")
+            .hint("Omit those statements. A request is already one transaction."));
+    }
+    Ok(writes)
+}
+
+impl SqlSession {
+    /// Returns the stored response for an idempotency key, if there is one.
+    pub(super) async fn find_stored_response(&mut self, key: &RequestKey) -> Result<Option<StoredResponse>> {
+        if self.catalog().table(RESPONSES_TABLE).is_none() {
+            self.create_response_table().await?;
+        }
+        let (txn, table) = self.open_response_table().await?;
+        txn.lock_table(&table, TableLock::Write).await?;
+        let Some((_, row)) = txn.find_unique(&table, None, &key_values(key)).await? else { return Ok(None) };
+        let mut texts = row.into_iter().skip(KEY_COLUMNS).filter_map(|value| match value {
+            Value::Text(text) => Some(text),
+            _ => None,
+        });
+        let (Some(request), Some(response)) = (texts.next(), texts.next()) else {
+            return Err(Error::internal("stored response has no text"));
+        };
+        if response.is_empty() {
+            let message = "the broker has not confirmed the events of the first request with this Idempotency-Key";
+            return Err(Error::new(ErrorKind::StatementCompletionUnknown, message)
+                .indeterminate()
+                .hint("The events may still be delivered. A request with a new key sends them again."));
+        }
+        Ok(Some(StoredResponse { request, response }))
+    }
+
+    /// Stores a response as part of the current transaction. If the transaction has events for a broker, commits it
+    /// here.
+    pub(super) async fn store_response(&mut self, key: &RequestKey, response: StoredResponse) -> Result<()> {
+        let (txn, table) = self.open_response_table().await?;
+        let row = |answer: String| {
+            [
+                key_values(key),
+                vec![Value::Text(response.request.clone()), Value::Text(answer), Value::TimestampTz(clock::now())],
+            ]
+            .concat()
+        };
+        let Some(outgoing) = OutgoingEvents::take_from(&*txn).transpose()? else {
+            return txn.write(&table, vec![RowChange::Insert(row(response.response))]).await;
+        };
+        let old = row(String::new());
+        txn.write(&table, vec![RowChange::Insert(old.clone())]).await?;
+        self.current.commit().await?;
+        drop(txn);
+        let sent = self.engine.external.send(outgoing).await;
+        let change = match &sent {
+            Ok(()) => RowChange::Update { old, new: row(response.response) },
+            Err(error) if error.outcome() == Outcome::Determinate => RowChange::Delete(old),
+            Err(_) => return sent,
+        };
+        if let Err(error) = self.update_stored_response(key, change).await {
+            tracing::warn!(%error, "could not store response, retries of the request will be rejected");
+            self.current.rollback();
+        }
+        sent
+    }
+
+    async fn update_stored_response(&mut self, key: &RequestKey, change: RowChange) -> Result<()> {
+        let (txn, table) = self.open_response_table().await?;
+        txn.lock_table(&table, TableLock::Write).await?;
+        if txn.find_unique(&table, None, &key_values(key)).await?.is_some() {
+            txn.write(&table, vec![change]).await?;
+        }
+        self.current.commit().await.map(drop)
+    }
+
+    /// Creates the table in a transaction of its own, so that the request does not hold the catalog lock.
+    async fn create_response_table(&mut self) -> Result<()> {
+        let txn = self.transaction()?;
+        txn.begin_statement().await?;
+        txn.apply(CatalogCommand::CreateAnswers).await?;
+        self.current.commit().await.map(drop)
+    }
+
+    async fn open_response_table(&mut self) -> Result<(Arc<dyn Transaction>, Arc<Table>)> {
+        let txn = self.transaction()?;
+        txn.begin_statement().await?;
+        let table = txn.catalog().table(RESPONSES_TABLE).cloned();
+        Ok((txn, table.ok_or_else(|| Error::internal("table for stored responses does not exist"))?))
+    }
+}
+
+/// Number of primary key columns.
+const KEY_COLUMNS: usize = 3;
+
+fn key_values(key: &RequestKey) -> Vec<Value> {
+    [&key.endpoint, &key.user, &key.key].map(|text| Value::Text(text.clone())).into()
+}

@@ -1,0 +1,306 @@
+//! Statistics on the statements and endpoints that ran on this node: call counts, durations, and the replicas used.
+//!
+//! Invariant: a statement's constants are not stored, and statements that differ only in constants share an entry. Only
+//! the [`MAX_STATEMENTS`] most recently run statements are retained.
+
+use super::bound::{self, Bound, Kind};
+use super::call_stats::{Call, CallStats, Totals};
+use super::constants::Instance;
+use super::history::History;
+use crate::clock;
+use crate::pg::parse::Statement;
+use crate::read::FilterColumns;
+use crate::syntax;
+use atoll_model::{Catalog, FragmentId, RelationId, Result, SiteId};
+use atoll_ports::cluster::{ReplicaAccess, Transaction};
+use atoll_ports::session::{BatchStream, Execution, Prepared};
+use datafusion::arrow::array::RecordBatch;
+use datafusion::sql::sqlparser::ast::{Expr, Value as Literal};
+use futures::{Stream, StreamExt};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+/// Maximum number of statements tracked.
+const MAX_STATEMENTS: usize = 5000;
+/// Maximum length in bytes of a statement whose constants are normalized, and of any stored text.
+const MAX_TEXT_BYTES: usize = 16 << 10;
+
+/// The collector of statement, endpoint and replica statistics.
+#[derive(Default)]
+pub(crate) struct StatementStats {
+    pub(super) is_disabled: bool,
+    /// Statement entries by user and normalized text.
+    statements: Mutex<HashMap<(String, String), Arc<StatementEntry>>>,
+    endpoints: Mutex<BTreeMap<RelationId, CallStats>>,
+    /// The number of statements that have read and written each replica.
+    replica_counts: Mutex<BTreeMap<(FragmentId, SiteId), [u64; 2]>>,
+    pub(crate) history: History,
+}
+
+/// The statistics of one statement.
+pub(crate) struct StatementEntry {
+    stats: CallStats,
+    filter_columns: Vec<FilterColumns>,
+}
+
+/// A snapshot of one statement's statistics.
+pub struct StatementTotals {
+    pub user: String,
+    pub normalized_text: String,
+    pub totals: Totals,
+    pub filter_columns: Vec<FilterColumns>,
+}
+
+impl StatementStats {
+    /// Creates the statistics collector. If `enabled` is false, it records nothing.
+    pub(super) fn new(enabled: bool) -> Arc<StatementStats> {
+        Arc::new(StatementStats { is_disabled: !enabled, ..StatementStats::default() })
+    }
+
+    fn entry_for(
+        &self,
+        user: &str,
+        text: String,
+        filter_columns: impl FnOnce() -> Vec<FilterColumns>,
+    ) -> Arc<StatementEntry> {
+        let key = (user.into(), text);
+        let mut all = self.statements.lock();
+        if all.len() >= MAX_STATEMENTS && !all.contains_key(&key) {
+            // Evict the least recently run tenth of the entries.
+            let mut last: Vec<i64> = all.values().map(|entry| entry.stats.last()).collect();
+            last.sort_unstable();
+            let oldest = last[last.len() / 10];
+            all.retain(|_, entry| entry.stats.last() > oldest);
+        }
+        all.entry(key)
+            .or_insert_with(|| {
+                Arc::new(StatementEntry { stats: CallStats::default(), filter_columns: filter_columns() })
+            })
+            .clone()
+    }
+
+    /// Resets all statistics except the history.
+    pub(super) fn clear(&self) {
+        // Reset the entries instead of removing them, because running statements would keep updating the removed ones.
+        self.statements.lock().values().for_each(|entry| _ = entry.stats.take());
+        self.endpoints.lock().clear();
+        self.replica_counts.lock().clear();
+    }
+
+    /// Removes the statistics of replicas and endpoints that are not in `catalog`.
+    pub(crate) fn retain(&self, catalog: &Catalog) {
+        let fragments = catalog.tables.values().flat_map(|table| &table.fragments);
+        let replicas: HashSet<_> =
+            fragments.flat_map(|fragment| fragment.all_replicas().map(|site| (fragment.id, site))).collect();
+        self.replica_counts.lock().retain(|replica, _| replicas.contains(replica));
+        self.endpoints.lock().retain(|id, _| catalog.endpoints.contains_key(id));
+    }
+
+    /// Returns the statistics of all statements. The text is hidden for users that `is_visible` rejects.
+    pub(super) fn statements(&self, is_visible: impl Fn(&str) -> bool) -> Vec<StatementTotals> {
+        let totals = |((user, normalized_text), entry): (&(String, String), &Arc<StatementEntry>)| {
+            let (normalized_text, filter_columns) = if is_visible(user) {
+                (normalized_text.clone(), entry.filter_columns.clone())
+            } else {
+                ("<insufficient privilege>".to_owned(), vec![])
+            };
+            StatementTotals { user: user.clone(), normalized_text, totals: entry.stats.totals(), filter_columns }
+        };
+        self.statements.lock().iter().map(totals).filter(|statement| statement.totals.calls > 0).collect()
+    }
+
+    pub(super) fn endpoint_totals(&self, endpoint: RelationId) -> Totals {
+        self.endpoints.lock().get(&endpoint).map(CallStats::totals).unwrap_or_default()
+    }
+
+    pub(super) fn replica_totals(&self, fragment: FragmentId, site: SiteId) -> [u64; 2] {
+        self.replica_counts.lock().get(&(fragment, site)).copied().unwrap_or_default()
+    }
+
+    pub(super) fn count_request(&self, endpoint: RelationId, duration: Duration, failed: bool) {
+        if !self.is_disabled {
+            self.endpoints
+                .lock()
+                .entry(endpoint)
+                .or_default()
+                .add(Call { duration, failed, ..Call::default() }, clock::now());
+        }
+    }
+
+    /// Records a statement's outcome. A streaming query is recorded when its stream is dropped.
+    pub(super) fn count(
+        self: &Arc<Self>,
+        prepared: &Prepared,
+        txn: Option<&Arc<dyn Transaction>>,
+        used: &ReplicaUsage,
+        began: Instant,
+        done: Result<Execution>,
+    ) -> Result<Execution> {
+        let prepared = prepared.plan.downcast_ref::<Instance>().map_or(prepared, |instance| &*instance.of);
+        let bound = prepared.plan.downcast_ref::<Bound>().filter(|_| !self.is_disabled);
+        let Some(bound) = bound.filter(|b| matches!(b.kind, Kind::Query | Kind::Keyed(_) | Kind::Change)) else {
+            return done;
+        };
+        let entry = bound.tally.lock().upgrade();
+        let entry = entry.unwrap_or_else(|| {
+            let entry =
+                self.entry_for(&bound.identity.current_user, normalized_text(&bound.statement, &prepared.sql), || {
+                    bound.filter_columns()
+                });
+            *bound.tally.lock() = Arc::downgrade(&entry);
+            entry
+        });
+        let mut uses = txn.map(|txn| txn.take_replica_accesses()).unwrap_or_default();
+        let rows = match done {
+            Ok(Execution::Batches { columns, schema, stream, tag }) => {
+                let (stats, txn, call) = (self.clone(), txn.map(Arc::downgrade), Call::default());
+                let stream =
+                    CountingStream { stream, stats, entry, txn, began, call, uses, used: used.clone() }.boxed();
+                return Ok(Execution::Batches { columns, schema, stream, tag });
+            }
+            Ok(Execution::Rows { ref rows, .. }) => rows.len() as u64,
+            Ok(Execution::Done { rows, .. }) => rows.unwrap_or_default(),
+            _ => 0,
+        };
+        self.add(&entry, Call { duration: began.elapsed(), failed: done.is_err(), rows, ..Call::default() }, &mut uses);
+        *used.lock() = uses;
+        done
+    }
+
+    /// Records a statement that failed to parse or bind.
+    pub(super) fn count_rejected(&self) {
+        if !self.is_disabled {
+            self.history.current.add(Call { failed: true, ..Call::default() }, 0);
+        }
+    }
+
+    fn add(&self, entry: &StatementEntry, mut call: Call, uses: &mut Vec<ReplicaAccess>) {
+        uses.sort_unstable();
+        uses.dedup();
+        call.fragments = uses.chunk_by(|a, b| a.fragment == b.fragment).count() as u64;
+        uses.sort_unstable_by_key(|one| one.site);
+        call.sites = uses.chunk_by(|a, b| a.site == b.site).count() as u64;
+        let now = clock::now();
+        entry.stats.add(call, now);
+        // Queries on system views alone are left out of the history.
+        if call.failed || !uses.is_empty() {
+            self.history.current.add(call, now);
+            let mut replicas = self.replica_counts.lock();
+            uses.iter()
+                .for_each(|one| replicas.entry((one.fragment, one.site)).or_default()[usize::from(one.writes)] += 1);
+        }
+    }
+}
+
+/// The replicas used by a session's last counted statement.
+pub(super) type ReplicaUsage = Arc<Mutex<Vec<ReplicaAccess>>>;
+
+/// A result stream that records its query's statistics when dropped.
+struct CountingStream {
+    stream: BatchStream,
+    stats: Arc<StatementStats>,
+    entry: Arc<StatementEntry>,
+    txn: Option<Weak<dyn Transaction>>,
+    began: Instant,
+    call: Call,
+    uses: Vec<ReplicaAccess>,
+    used: ReplicaUsage,
+}
+
+impl Stream for CountingStream {
+    type Item = Result<RecordBatch>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = self.stream.poll_next_unpin(cx);
+        match &next {
+            Poll::Ready(Some(Ok(batch))) => self.call.rows += batch.num_rows() as u64,
+            Poll::Ready(Some(Err(_))) => self.call.failed = true,
+            _ => {}
+        }
+        next
+    }
+}
+
+impl Drop for CountingStream {
+    fn drop(&mut self) {
+        // Some scans may have started after the first rows were returned.
+        let mut uses =
+            self.txn.as_ref().and_then(Weak::upgrade).map(|txn| txn.take_replica_accesses()).unwrap_or_default();
+        uses.append(&mut self.uses);
+        self.stats.add(&self.entry, Call { duration: self.began.elapsed(), ..self.call }, &mut uses);
+        *self.used.lock() = uses;
+    }
+}
+
+/// Returns a statement's text with its constants replaced by parameters.
+fn normalized_text(statement: &Statement, sql: &str) -> String {
+    let Statement::Sql(ast) = statement else { return String::new() };
+    if sql.len() > MAX_TEXT_BYTES {
+        // Such statements are usually bulk inserts, so the text before the first constant is enough.
+        let is_number = |pair: &[u8]| pair[1].is_ascii_digit() && !pair[0].is_ascii_alphanumeric() && pair[0] != b'_';
+        let firsts = [
+            sql.find(['\'', '$']),
+            sql.to_ascii_lowercase().find("values"),
+            sql.as_bytes().windows(2).position(is_number),
+        ];
+        let end = firsts.into_iter().flatten().min().unwrap_or(sql.len());
+        let end = (0..=end.min(MAX_TEXT_BYTES)).rev().find(|at| sql.is_char_boundary(*at)).unwrap_or_default();
+        return format!("{}…", &sql[..end]);
+    }
+    let mut ast = ast.as_ref().clone();
+    let mut highest = bound::max_parameter_number(statement);
+    syntax::change_expressions(&mut ast, |e| {
+        let value = match e {
+            Expr::Value(value) => &mut value.value,
+            Expr::TypedString(typed) => &mut typed.value.value,
+            _ => return,
+        };
+        if !matches!(value, Literal::Placeholder(_) | Literal::Null) {
+            highest += 1;
+            *value = Literal::Placeholder(format!("${highest}"));
+        }
+    });
+    ast.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pg::parse;
+
+    #[test]
+    fn normalized_text_has_no_constants() {
+        let of = |sql: &str| {
+            let parsed = parse::parse(sql).expect("the SQL should parse").pop();
+            normalized_text(&parsed.expect("one statement").statement, sql)
+        };
+        assert_eq!(
+            of("SELECT a, 'secret' FROM t WHERE b = 5 AND c = $1 AND d > date '2026-01-01' LIMIT 3"),
+            "SELECT a, $2 FROM t WHERE b = $3 AND c = $1 AND d > DATE $4 LIMIT $5"
+        );
+        assert_eq!(of("INSERT INTO t VALUES (1, 'x', NULL)"), "INSERT INTO t VALUES ($1, $2, NULL)");
+        let rows = vec!["(1, 'secret')"; 5000].join(", ");
+        assert_eq!(of(&format!("INSERT INTO t (a, b) VALUES {rows}")), "INSERT INTO t (a, b) …");
+        assert_eq!(
+            of(&format!("DELETE FROM t2 WHERE a = 4111{}", " ".repeat(MAX_TEXT_BYTES))),
+            "DELETE FROM t2 WHERE a =…"
+        );
+    }
+
+    #[test]
+    fn retains_most_recent_statements() {
+        let stats = StatementStats::default();
+        for n in 0..MAX_STATEMENTS + 1 {
+            stats.entry_for("ann", format!("SELECT {n}"), Vec::new).stats.add(Call::default(), n as i64);
+        }
+        let rows = stats.statements(|user| user == "ann");
+        assert!(rows.len() <= MAX_STATEMENTS && rows.len() > MAX_STATEMENTS * 8 / 10, "{}", rows.len());
+        let has = |text: String| rows.iter().any(|row| row.normalized_text == text);
+        assert!(has(format!("SELECT {MAX_STATEMENTS}")) && !has("SELECT 0".to_owned()));
+        assert!(stats.statements(|_| false).iter().all(|row| row.normalized_text == "<insufficient privilege>"));
+    }
+}

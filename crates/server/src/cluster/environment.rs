@@ -1,0 +1,137 @@
+//! The `Environment` of a cluster node: embedded sites on this and other nodes, external databases, and the other
+//! nodes.
+//!
+//! Invariant: every site is opened in the coordinator's epoch.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use atoll_adapters::site::Owner;
+use atoll_adapters::site::remote::{Caller, ProbeTiming, RemoteNode, Target};
+use atoll_model::{NodeId, Result, Site as Definition, SiteEngine};
+use atoll_node::{Environment, Links, Replicator};
+use atoll_peers::consensus::Registry;
+use atoll_peers::membership::State;
+use atoll_ports::cluster::NodeInfo;
+use atoll_ports::site::Site;
+use parking_lot::Mutex;
+
+use super::links::TermLinks;
+use super::participant;
+use super::term::TermManager;
+
+/// The environment of one term.
+pub struct ClusterEnvironment {
+    links: Arc<TermLinks>,
+    remotes: Mutex<HashMap<NodeId, Arc<RemoteNode>>>,
+}
+
+impl ClusterEnvironment {
+    pub fn new(links: TermLinks) -> Self {
+        ClusterEnvironment { links: Arc::new(links), remotes: Mutex::default() }
+    }
+
+    fn remote(&self, node: NodeId, run: u32) -> Arc<RemoteNode> {
+        self.remotes
+            .lock()
+            .entry(node)
+            .or_insert_with(|| self.connect_remote(node, Target::Sites(participant(node)), run))
+            .clone()
+    }
+
+    fn connect_remote(&self, node: NodeId, target: Target, incarnation: u32) -> Arc<RemoteNode> {
+        let TermLinks { terms: here, epoch, .. } = &*self.links;
+        let (consensus, caller) = (here.consensus.clone(), Caller { epoch: *epoch, incarnation });
+        let address = move || consensus.address(node);
+        let terms = here.clone();
+        // When all nodes are stopped together, some exit before their leave message is received.
+        let has_left = move || {
+            terms.is_shutting_down.load(Ordering::Relaxed)
+                || terms.members.is_terminated()
+                || terms.members.has_left(node)
+        };
+        RemoteNode::new(
+            here.transport.clone(),
+            address,
+            has_left,
+            target,
+            caller,
+            ProbeTiming::default(),
+            here.sites.incarnations(),
+        )
+    }
+}
+
+impl Environment for ClusterEnvironment {
+    fn open(&self, site: &Definition, run: u32) -> Result<Arc<dyn Site>> {
+        let TermLinks { terms, epoch, lead, .. } = &*self.links;
+        match (site.engine, site.node()) {
+            (SiteEngine::Embedded, Some(node)) if node != terms.me => Ok(self.remote(node, run).site(site.id)),
+            (SiteEngine::Embedded, _) => terms.engine.site_for_epoch(site.id, *epoch),
+            (SiteEngine::Quorum, _) => Ok(self.connect_remote(*lead, Target::Group(site.id), run).site(site.id)),
+            _ => {
+                let owner = terms.consensus.cluster().map(|cluster| Owner::new(cluster, run));
+                atoll_adapters::site::open_database(site, owner)
+            }
+        }
+    }
+
+    fn validate_site(&self, site: &Definition) -> Result<()> {
+        atoll_adapters::site::check_tls_files(site)
+    }
+
+    fn directory_id(&self) -> Option<u64> {
+        Some(crate::directory::identity(&self.links.terms.config.data))
+    }
+
+    fn home(&self) -> Option<Arc<dyn Site>> {
+        Some(self.links.terms.consensus.metadata_site(self.links.epoch, self.links.writer))
+    }
+
+    fn nodes(&self) -> Vec<NodeInfo> {
+        self.links.terms.nodes()
+    }
+
+    fn replicator(&self) -> Option<Arc<Replicator>> {
+        Some(self.links.terms.replicator.clone())
+    }
+
+    fn links(&self) -> Option<Arc<dyn Links>> {
+        Some(self.links.clone())
+    }
+}
+
+impl TermManager {
+    /// Returns the members of the cluster, with their state according to the failure detector.
+    pub(super) fn nodes(&self) -> Vec<NodeInfo> {
+        let register = *self.consensus.register().borrow();
+        let views = self.members.views();
+        let to_node_info = |member: atoll_peers::consensus::Member| {
+            let view = views.iter().find(|view| view.node == member.node);
+            NodeInfo {
+                node: member.node,
+                is_this: member.node == self.me,
+                address: member.address,
+                state: view.map_or("unknown", |view| state_name(view.state)),
+                coordinates: register.filter(|now| now.holder.node == member.node).map(|now| now.epoch),
+                leads: member.is_leader,
+                lag: member.lag,
+                round_trip: view.and_then(|view| view.round_trip),
+                uptime: view.map(|view| view.uptime).unwrap_or_default(),
+                crashes: view.map_or(0, |view| view.crashes),
+            }
+        };
+        self.consensus.members().into_iter().map(to_node_info).collect()
+    }
+}
+
+/// Returns the name of a failure detector state as shown in system views.
+fn state_name(state: State) -> &'static str {
+    match state {
+        State::Alive => NodeInfo::ALIVE,
+        State::Suspect => "suspect",
+        State::Down => NodeInfo::DOWN,
+        State::Left => NodeInfo::LEFT,
+    }
+}

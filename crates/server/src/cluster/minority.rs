@@ -1,0 +1,278 @@
+//! Minority mode: a node that cannot reach a majority keeps serving the data that is stored only on it
+//! ([`atoll_node::island`]).
+//!
+//! Invariant: in minority mode the node has exclusive use of its sites. The mode ends before the node joins another
+//! term.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::Instant;
+
+use atoll_front::Availability;
+use atoll_macros::dyn_async;
+use atoll_model::{Error, ErrorKind, FragmentId, NodeId, Result, Site as Definition, SiteEngine, Timestamp};
+use atoll_node::minority::{self, MinorityState};
+use atoll_node::{Environment, Links, Node, Replicator};
+use atoll_peers::coordinator::Role;
+use atoll_ports::cluster::NodeInfo;
+use atoll_ports::session::Database;
+use atoll_ports::site::Site;
+use atoll_ports::transport::RpcStream;
+use atoll_protocol::Incarnation;
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use super::term::{TermManager, no_coordinator, removed};
+
+/// How long there must be no coordinator before a node enters minority mode. This is longer than an election takes, and
+/// shorter than clients wait for one.
+const MINORITY_MODE_DELAY: Duration = Duration::from_secs(3);
+
+/// The lease duration in minority mode, which bounds how long an operation takes to notice that the mode has ended.
+const LEASE_DURATION: Duration = Duration::from_millis(20);
+
+/// Returns once there has been no coordinator for a while.
+pub async fn wait_until_no_coordinator(mut role: watch::Receiver<Role>) {
+    loop {
+        if role.wait_for(|role| *role == Role::Vacant).await.is_err() {
+            return std::future::pending().await;
+        }
+        let changes = tokio::time::timeout(MINORITY_MODE_DELAY, role.changed());
+        if changes.await.is_err() {
+            return;
+        }
+    }
+}
+
+impl TermManager {
+    /// Waits for a coordinator. In the meantime, serves the data that is stored only on this node.
+    pub(super) async fn wait_for_coordinator(
+        self: &Arc<Self>,
+        role: &mut watch::Receiver<Role>,
+        availability: &watch::Sender<Availability>,
+    ) {
+        let mut is_removed = self.consensus.is_removed();
+        // The checks below determine whether the wait timed out.
+        tokio::select! {
+            _ = tokio::time::timeout(MINORITY_MODE_DELAY, until_coordinator_or_removed(role, &mut is_removed)) => {}
+            () = self.report_missing_nodes(availability), if self.is_new() => {}
+        }
+        if *role.borrow() != Role::Vacant {
+            return;
+        }
+        if *is_removed.borrow() {
+            tracing::warn!("this node was removed from the cluster and no longer serves clients");
+            availability.send_modify(|now| *now = Err(removed()));
+            // The node may be added again.
+            tokio::select! {
+                _ = role.wait_for(|role| *role != Role::Vacant) => {}
+                _ = is_removed.wait_for(|removed| !removed) => {}
+            }
+            return;
+        }
+        if self.is_shutting_down.load(Ordering::Relaxed) {
+            // When all nodes are stopped together, the last one should not enter minority mode just before it exits.
+            return until_coordinator_or_removed(role, &mut is_removed).await;
+        }
+        let island = match MinorityNode::begin(self).await {
+            Ok(island) => island,
+            Err(error) => {
+                tracing::info!(%error, "could not enter minority mode");
+                return tokio::select! {
+                    () = until_coordinator_or_removed(role, &mut is_removed) => {}
+                    () = self.report_missing_nodes(availability) => {}
+                };
+            }
+        };
+        availability.send_modify(|now| *now = Ok(island.database.clone()));
+        until_coordinator_or_removed(role, &mut is_removed).await;
+        availability.send_modify(|now| *now = Err(no_coordinator()));
+        island.end().await;
+        tracing::info!("left minority mode");
+    }
+}
+
+/// Returns when there is a coordinator or this node has been removed, or if the process is shutting down.
+async fn until_coordinator_or_removed(role: &mut watch::Receiver<Role>, is_removed: &mut watch::Receiver<bool>) {
+    tokio::select! {
+        _ = role.wait_for(|role| *role != Role::Vacant) => {}
+        _ = is_removed.wait_for(|removed| *removed) => {}
+    }
+}
+
+/// A node running in minority mode.
+struct MinorityNode {
+    node: Arc<Node>,
+    database: Arc<dyn Database>,
+    epoch: u64,
+    closed: ClosedSitesGuard,
+}
+
+impl MinorityNode {
+    /// Enters minority mode.
+    ///
+    /// # Errors
+    /// Fails if this node cannot rule out that other nodes have changed its data or the catalog.
+    async fn begin(terms: &Arc<TermManager>) -> Result<MinorityNode> {
+        let unknown = |why| Error::new(ErrorKind::CannotConnectNow, why);
+        let last = terms.sessions.lock().as_ref().map(|(current, _)| current.node());
+        let last = last.ok_or_else(|| unknown("this node has not joined a term since it started"))?;
+        let state = last.minority_state().ok_or_else(|| unknown("the catalog may have changed without this node"))?;
+        let epoch = state.epoch();
+        let check = |used: Option<Instant>| match (state.since(), used) {
+            (Some(since), Some(used)) if used > since => {
+                Err(unknown("other nodes have used this node's sites since it left the term"))
+            }
+            _ => Ok(()),
+        };
+        // Also check before closing the sites, to avoid aborting other nodes' transactions needlessly.
+        check(terms.sites.last_used())?;
+        let closed = ClosedSitesGuard { terms: terms.clone(), is_over: Arc::default() };
+        check(terms.sites.close(epoch).await?)?;
+        let unsettled = terms.engine.store().in_doubt_fragments().into_iter().map(FragmentId).collect();
+        let state = state.withhold_fragments(unsettled);
+        tracing::warn!(
+            fragments = state.served_fragments(),
+            "no majority is reachable; serving only the data that is stored solely on this node"
+        );
+        let links = SingleNodeLinks { terms: terms.clone(), epoch, is_over: closed.is_over.clone() };
+        let node = Node::open(Box::new(MinorityEnvironment { links: Arc::new(links), state })).await?;
+        let database = terms.database(&node);
+        Ok(MinorityNode { node, database, epoch, closed })
+    }
+
+    /// Aborts running work, and reopens the sites to other nodes.
+    async fn end(self) {
+        self.closed.is_over.store(true, Ordering::Relaxed);
+        self.node.abandon();
+        tokio::time::sleep(LEASE_DURATION).await;
+        // Admission is ordered with commits, so this waits for the commits that were already accepted.
+        if let Err(error) = self.closed.terms.engine.admit(self.epoch).await {
+            tracing::debug!(%error, "could not wait for pending commits when leaving minority mode");
+        }
+    }
+}
+
+/// A guard that keeps this node's sites closed to other nodes until it is dropped.
+struct ClosedSitesGuard {
+    terms: Arc<TermManager>,
+    is_over: Arc<AtomicBool>,
+}
+
+impl Drop for ClosedSitesGuard {
+    fn drop(&mut self) {
+        self.is_over.store(true, Ordering::Relaxed);
+        self.terms.sites.open();
+    }
+}
+
+/// The `Environment` in minority mode, which contains only this node's embedded sites.
+struct MinorityEnvironment {
+    links: Arc<SingleNodeLinks>,
+    state: MinorityState,
+}
+
+impl Environment for MinorityEnvironment {
+    fn open(&self, site: &Definition, _run: u32) -> Result<Arc<dyn Site>> {
+        let SingleNodeLinks { terms, epoch, .. } = &*self.links;
+        match (site.engine, site.node()) {
+            (SiteEngine::Embedded, Some(node)) if node == terms.me => terms.engine.site_for_epoch(site.id, *epoch),
+            _ => Ok(minority::unreachable_site(site)),
+        }
+    }
+
+    fn home(&self) -> Option<Arc<dyn Site>> {
+        Some(minority::unreachable_home())
+    }
+
+    fn nodes(&self) -> Vec<NodeInfo> {
+        self.links.terms.nodes()
+    }
+
+    fn replicator(&self) -> Option<Arc<Replicator>> {
+        Some(self.links.terms.replicator.clone())
+    }
+
+    fn links(&self) -> Option<Arc<dyn Links>> {
+        Some(self.links.clone())
+    }
+
+    fn minority_state(&self) -> Option<MinorityState> {
+        Some(self.state.clone())
+    }
+}
+
+/// `Links` without peers. This node is the coordinator until minority mode ends.
+struct SingleNodeLinks {
+    terms: Arc<TermManager>,
+    epoch: u64,
+    is_over: Arc<AtomicBool>,
+}
+
+fn no_majority_error() -> Error {
+    Error::new(ErrorKind::SiteUnavailable, "no majority of the cluster's nodes is reachable from this node")
+}
+
+#[dyn_async]
+impl Links for SingleNodeLinks {
+    fn me(&self) -> NodeId {
+        self.terms.me
+    }
+
+    fn coordinator_node(&self) -> NodeId {
+        self.terms.me
+    }
+
+    fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    async fn call(&self, _: NodeId, _: Bytes, _: Duration) -> Result<Bytes> {
+        Err(no_majority_error())
+    }
+
+    async fn open_stream(&self, _: NodeId, _: Bytes) -> Result<RpcStream> {
+        Err(no_majority_error())
+    }
+
+    fn remaining_tenure(&self) -> Duration {
+        if self.is_over.load(Ordering::Relaxed) { Duration::ZERO } else { LEASE_DURATION }
+    }
+
+    fn remaining_grace(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    async fn wait_until_superseded(&self) {
+        std::future::pending().await
+    }
+
+    async fn wait_until_caught_up(&self) -> Result<()> {
+        Ok(())
+    }
+
+    fn writer(&self) -> u64 {
+        0
+    }
+
+    async fn timestamp(&self) -> Result<Timestamp> {
+        Err(no_majority_error())
+    }
+
+    async fn fence(&self, _: u64) -> Result<()> {
+        Err(no_majority_error())
+    }
+
+    async fn admit_only(&self, _: &[Incarnation], _: u32) -> Result<()> {
+        Ok(())
+    }
+
+    async fn add(&self, _: &str) -> Result<()> {
+        Err(no_majority_error())
+    }
+
+    async fn remove(&self, _: NodeId) -> Result<()> {
+        Err(no_majority_error())
+    }
+}

@@ -1,0 +1,205 @@
+//! Garbage collection for a replica: truncates the log, purges tombstones and expired records, or clears all data.
+//!
+//! Invariant: data is deleted in or after the commit that records the deletion in the replica state. Only the commit
+//! that marks a replica void must be durable.
+
+use super::merge::MERGE_LOCK_TIMEOUT;
+use super::{BASE_CHECKED, EncodedVersion, LOG, LeaderlessReplica, ROWS, TOMBSTONES, TRUST, VERSIONS};
+use super::{decode, parse_log_key, requests, scan_prefix};
+use crate::kv::{LockMode, LockWait, Space, Store, Txn, TxnOptions};
+use crate::rows::key::key_prefix;
+use crate::rows::write::KEY_PREFIX_LEN;
+use atoll_model::leaderless::{Clock, GcBounds, ReplicaProgress, ReplicaRole, TransferItemKind};
+use atoll_model::{FragmentId, RelationId, Result};
+use std::sync::Arc;
+
+/// Maximum number of keys deleted per commit.
+const DELETE_BATCH_SIZE: usize = 2000;
+
+/// Minimum retention of request records and maximum retention of lost-update records, in microseconds.
+pub(super) const REQUEST_RETENTION_MICROS: u64 = 3600 * 1_000_000;
+const LOST_UPDATE_RETENTION_MICROS: u64 = 30 * 24 * 3600 * 1_000_000;
+
+/// Maximum number of lost-update records per table. The oldest are deleted first.
+const MAX_LOST_UPDATES: usize = 100_000;
+
+fn begin(store: &Store) -> Txn {
+    store.begin(TxnOptions { synchronous_commit: false, ..TxnOptions::default() })
+}
+
+/// Deletes keys in batches. No transaction may still write to these keys.
+async fn delete(store: &Store, space: &Arc<Space>, keys: impl Iterator<Item = Result<fjall::Slice>>) -> Result<()> {
+    let mut keys = keys.peekable();
+    while keys.peek().is_some() {
+        let txn = begin(store);
+        keys.by_ref().take(DELETE_BATCH_SIZE).try_for_each(|key| txn.delete(space, &key?))?;
+        txn.commit().await?;
+    }
+    Ok(())
+}
+
+impl LeaderlessReplica {
+    /// Truncates the log and purges tombstones up to the given limits. Returns false if some tombstones remain because
+    /// their rows are locked.
+    ///
+    /// # Errors
+    /// Fails if the write fails.
+    pub async fn collect_garbage(&self, limits: &GcBounds) -> Result<bool> {
+        let (mut state, _) = self.replica_state()?;
+        let before = state.logged_since.clone();
+        if !before.covers(&limits.log) {
+            state.logged_since.join(&limits.log.meet(&state.clock));
+            let txn = begin(&self.store);
+            self.put_replica_state(&txn, &state)?;
+            txn.commit().await?;
+            self.drop_log(&before, &state.logged_since).await?;
+        }
+        let Some((until, floor)) = &limits.deletions else { return Ok(true) };
+        state.floor.join(floor);
+        let is_old = |timestamp: Option<u64>| timestamp.is_some_and(|timestamp| timestamp <= *until);
+        let all = scan_prefix(&self.view(), &self.key(TOMBSTONES, &[]));
+        let mut old =
+            all.filter(|entry| entry.as_ref().map_or(true, |(_, stored)| is_old(stored.timestamp()))).peekable();
+        let mut purged_all = true;
+        while old.peek().is_some() {
+            let txn = begin(&self.store);
+            for entry in old.by_ref().take(DELETE_BATCH_SIZE) {
+                let (key, _) = entry?;
+                if !self.lock_row(&txn, &key[KEY_PREFIX_LEN..], LockWait::Never).await? {
+                    purged_all = false;
+                    continue;
+                }
+                // The row may have been written and deleted again since the scan.
+                if let Some(stored) = txn.latest(&self.space, &key)?.filter(|stored| is_old(stored.timestamp())) {
+                    state.forgotten = state.forgotten.max(decode::<EncodedVersion>(stored.payload())?.stamp());
+                    txn.delete(&self.space, &key)?;
+                }
+            }
+            self.put_replica_state(&txn, &state)?;
+            txn.commit().await?;
+        }
+        Ok(purged_all)
+    }
+
+    /// Deletes the log entries later than `after`, up to and including `until`.
+    pub(super) async fn drop_log(&self, after: &Clock, until: &Clock) -> Result<()> {
+        let view = self.view();
+        let of = |(origin, until)| self.scan_log(&view, origin, after.get(origin) + 1, until, false);
+        let entries = until.iter().map(of).collect::<Vec<_>>().into_iter().flatten();
+        delete(&self.store, &self.space, entries.map(|entry| entry.map(|(key, _)| key))).await
+    }
+
+    /// Counts the replica's tombstones.
+    ///
+    /// # Errors
+    /// Fails if the read fails.
+    pub fn count_tombstones(&self) -> Result<u64> {
+        scan_prefix(&self.view(), &self.key(TOMBSTONES, &[])).try_fold(0, |count, entry| entry.map(|_| count + 1))
+    }
+
+    /// Durably marks the replica as [`ReplicaRole::Void`].
+    ///
+    /// # Errors
+    /// Fails if the write fails.
+    pub async fn mark_void(&self) -> Result<()> {
+        let txn = self.store.begin(TxnOptions::default());
+        self.put_replica_state(&txn, &ReplicaProgress { role: ReplicaRole::Void, ..self.replica_state()?.0 })?;
+        txn.commit().await.map(drop)
+    }
+
+    /// Marks the replica void and empties it, before it is rebuilt from a replica whose clock is `source`. Local writes
+    /// that the source has not received are recorded as lost updates.
+    ///
+    /// # Errors
+    /// Fails if the write fails.
+    pub async fn clear(&self, source: &Clock) -> Result<()> {
+        self.mark_void().await?;
+        // Wait for transactions that wrote to the replica before it became void.
+        self.lock_replica(&begin(&self.store), LockMode::Exclusive, LockWait::Timeout(MERGE_LOCK_TIMEOUT)).await?;
+        let view = self.view();
+        let mut unsent = self.scan_log(&view, self.site, source.get(self.site) + 1, u64::MAX, false).peekable();
+        while unsent.peek().is_some() {
+            let txn = begin(&self.store);
+            for entry in unsent.by_ref().take(DELETE_BATCH_SIZE) {
+                let (entry, _) = entry?;
+                match parse_log_key(&entry)? {
+                    (_, TransferItemKind::Row, key) => {
+                        let loss = self.latest_version(&txn, key)?.0.discard_last_write(self.rules()?, key);
+                        loss.map(|loss| self.record_lost_update(&txn, key, &loss)).transpose()?;
+                    }
+                    // The request's writes are discarded, so it no longer counts as executed.
+                    (_, TransferItemKind::Request, key) => {
+                        txn.delete(&self.space, &self.record_key(TransferItemKind::Request, key))?
+                    }
+                    (_, TransferItemKind::Loss, _) => {}
+                }
+            }
+            txn.commit().await?;
+        }
+        let indexes = self.codec.indexes.iter().map(|index| index.id);
+        for index in
+            [TRUST, BASE_CHECKED, LOG, ROWS, VERSIONS, TOMBSTONES].into_iter().chain(indexes).collect::<Vec<_>>()
+        {
+            self.store.purge(&self.space, &self.key(index, &[]), 0).await?;
+        }
+        self.store.reset_size(&self.space, self.fragment);
+        let txn = begin(&self.store);
+        self.delete_outdated_shape(&txn)?;
+        self.put_replica_state(&txn, &ReplicaProgress { role: ReplicaRole::Void, ..ReplicaProgress::default() })?;
+        txn.commit().await.map(drop)
+    }
+
+    /// Deletes all data of a stand-in replica.
+    ///
+    /// # Errors
+    /// Fails if the write fails.
+    pub async fn discard(&self) -> Result<()> {
+        self.mark_void().await?;
+        self.store.purge(&self.space, &self.fragment.to_be_bytes(), 0).await?;
+        self.store.reset_size(&self.space, self.fragment);
+        let txn = begin(&self.store);
+        txn.delete(&self.space, &self.key(super::REPLICA_STATE, &[]))?;
+        txn.count(&self.space, self.fragment, 0, 0);
+        txn.commit().await.map(drop)
+    }
+
+    /// Deletes a site's request records and lost-update records that have expired or belong to dropped tables.
+    ///
+    /// `replicated_until` returns the store timestamp up to which all replicas of a fragment have this site's changes,
+    /// or `None` if this site has no replica of the fragment.
+    ///
+    /// # Errors
+    /// Fails if the write fails.
+    pub async fn expire(
+        store: &Store,
+        space: &Arc<Space>,
+        exists: &(dyn Fn(RelationId) -> bool + Sync),
+        replicated_until: &(dyn Fn(FragmentId) -> Option<u64> + Sync),
+    ) -> Result<()> {
+        let view = begin(store).view(space);
+        let (now, wall) = (view.timestamp(), super::wall_clock());
+        let table_of =
+            |key: &[u8]| key.get(KEY_PREFIX_LEN..).and_then(<[u8]>::first_chunk).copied().map(u32::from_be_bytes);
+        let is_dropped = |key: &[u8]| table_of(key).is_none_or(|table| !exists(RelationId(table)));
+        let requests = scan_prefix(&view, &key_prefix(0, TransferItemKind::Request as u16)).filter(|entry| {
+            let Ok((key, stored)) = entry else { return true };
+            let until =
+                requests::fragment_of(key).and_then(|fragment| replicated_until(FragmentId(fragment))).unwrap_or(now);
+            is_dropped(key) || stored.timestamp().is_some_and(|at| at <= until && at + REQUEST_RETENTION_MICROS < wall)
+        });
+        delete(store, space, requests.map(|entry| entry.map(|(key, _)| key))).await?;
+        let (from, to) =
+            (key_prefix(0, TransferItemKind::Loss as u16), key_prefix(0, TransferItemKind::Loss as u16 + 1));
+        let newest_first = view.scan(std::ops::Bound::Included(&from), std::ops::Bound::Excluded(&to), true);
+        let (mut table, mut count) = (None, 0);
+        let losses = newest_first.filter(|entry| {
+            let Ok((key, stored)) = entry else { return true };
+            count = if table == table_of(key) { count + 1 } else { 1 };
+            table = table_of(key);
+            is_dropped(key)
+                || count > MAX_LOST_UPDATES
+                || stored.timestamp().is_some_and(|at| at + LOST_UPDATE_RETENTION_MICROS < wall)
+        });
+        delete(store, space, losses.map(|entry| entry.map(|(key, _)| key))).await
+    }
+}
