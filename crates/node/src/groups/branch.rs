@@ -320,9 +320,11 @@ impl Branch for GroupBranch {
     }
 
     fn has_locks(&self) -> bool {
+        // Only the member tracks the reads of a serializable transaction. After a leader change, its commit fails.
+        let protects_reads = self.options.isolation == Isolation::Serializable && self.branch.has_locks();
         // Use the record, because the member's branch may have been rolled back by a leader change.
         let record = self.record.lock();
-        !record.ops.is_empty() || !record.locks.is_empty()
+        protects_reads || !record.ops.is_empty() || !record.locks.is_empty()
     }
 
     async fn commit(&self) -> Result<Timestamp> {

@@ -1,8 +1,9 @@
 //! Commits a transaction, with one durable write at a single participant or an atomic commit across several.
 //!
 //! A participant takes part in the decision if the transaction has written there. It also does if the transaction holds
-//! locks there on which writes elsewhere may depend, because those locks must last until the decision. Every other
-//! participant has only read. It is released or, if its engine validates reads, votes by committing.
+//! locks there on which writes elsewhere may depend, because those locks must last until the decision. The read set of a
+//! serializable transaction at an embedded site counts as such a lock, which prevents write skew across nodes. Every
+//! other participant has only read. It is released or, if its engine validates reads, votes by committing.
 //!
 //! A catalog change is a write at the home participant. For a transaction that also changes tables on other sites, the
 //! new catalog is therefore written together with the commit decision.

@@ -322,6 +322,8 @@ pub trait Branch: Send + Sync {
 
     /// Returns true if the branch has locked rows or values, even if a savepoint rollback has since released them.
     /// Writes at other participants may depend on these locks, so they must be held until the commit is decided.
+    ///
+    /// The read set of a serializable branch counts as a lock if [`Branch::prepare`] validates and protects it.
     fn has_locks(&self) -> bool;
 
     /// Commits in one phase, for use when this is the only participant with writes.

@@ -394,9 +394,9 @@ impl Txn {
         Ok(Writer { state, shared: &self.shared, space, limit })
     }
 
-    /// Returns true if the transaction holds any lock.
+    /// Returns true if the transaction holds any lock, or has a read set that [`Txn::prepare`] would protect.
     pub fn has_locks(&self) -> bool {
-        !self.locks.is_empty()
+        !self.locks.is_empty() || self.state.lock().reads.is_some()
     }
 
     /// Records the change in a fragment's row count and size caused by this transaction's writes.
@@ -442,8 +442,9 @@ impl Txn {
     }
 
     /// Runs the first phase of two-phase commit. On return the writes and locks are durable under `name` until
-    /// [`Store::finish`](super::Store::finish), which is guaranteed to be able to commit them. Nothing is recorded for
-    /// a transaction without writes or locks.
+    /// [`Store::finish`](super::Store::finish), which is guaranteed to be able to commit them. A serializable
+    /// transaction is validated even if it has only read, because it may have written elsewhere. Nothing is recorded
+    /// for any other transaction without writes or locks.
     ///
     /// # Errors
     /// As `commit`. `InvalidParameterValue` if the name is empty, longer than 200 bytes or contains a zero byte.
@@ -465,7 +466,7 @@ impl Txn {
                 return Err(finished_error());
             }
             state.finished = true;
-            if state.writes.is_empty() && (!prepares || self.locks.is_empty()) {
+            if state.writes.is_empty() && (!prepares || self.locks.is_empty() && state.reads.is_none()) {
                 let timestamp = state.snapshot.timestamp;
                 drop(state);
                 self.locks.release_all();

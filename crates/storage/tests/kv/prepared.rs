@@ -420,3 +420,25 @@ async fn prevents_write_skew_between_prepared_transactions() -> TestResult {
     assert_eq!(error_kind(late.commit().await), Some(ErrorKind::SerializationFailure));
     Ok(())
 }
+
+/// A branch that has only read is validated and protected too, because its transaction may have written elsewhere.
+#[tokio::test]
+async fn prepare_validates_and_protects_read_only_branch() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let (store, space) = open(dir.path())?;
+    let (stale, current) = (store.begin(with_isolation(SERIALIZABLE)), store.begin(with_isolation(SERIALIZABLE)));
+    stale.get(&space, b"x")?;
+    current.get(&space, b"y")?;
+    let write = async |key: &[u8]| {
+        let txn = store.begin(with_isolation(SERIALIZABLE));
+        txn.put(&space, key, b"")?;
+        txn.commit().await
+    };
+    write(b"x").await?;
+    assert_eq!(error_kind(stale.prepare("stale").await), Some(ErrorKind::SerializationFailure));
+    current.prepare("current").await?;
+    assert_eq!(error_kind(write(b"y").await), Some(ErrorKind::SerializationFailure));
+    assert!(store.finish("current", true, 0).await?);
+    write(b"y").await?;
+    Ok(())
+}

@@ -32,8 +32,8 @@ use atoll_macros::dyn_async;
 use atoll_model::{ErrorKind, FragmentId, Result, Row, SiteEngine, SiteId, Value};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
-    Branch, BranchOptions, FenceTarget, FinishOutcome, FragmentStatistics, ParticipantId, PreparedBranch, PreparedName,
-    Replica, Site,
+    Branch, BranchOptions, FenceTarget, FinishOutcome, FragmentStatistics, Isolation, ParticipantId, PreparedBranch,
+    PreparedName, Replica, Site,
 };
 use atoll_ports::transport::{Service, Transport};
 use parking_lot::Mutex;
@@ -256,7 +256,12 @@ impl Site for RemoteSite {
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
         self.node.peer.check_ready().await?;
         let stream = BranchStream::new(self.node.peer.clone(), self.id, options)?;
-        Ok(Arc::new(RemoteBranch::new(self.node.clone(), stream, &options)))
+        let branch = RemoteBranch::new(self.node.clone(), stream, &options);
+        if options.isolation == Isolation::Serializable && !options.read_only {
+            // The response reports whether the node protects the branch's reads. The batches of a scan do not.
+            branch.take_snapshot().await?;
+        }
+        Ok(Arc::new(branch))
     }
 
     fn supports_query_pushdown(&self) -> bool {
