@@ -1,4 +1,4 @@
-//! Benchmarks COPY of the demo's readings into both servers.
+//! Benchmarks COPY of the demo's reads into both servers.
 
 use std::time::{Duration, Instant};
 
@@ -45,7 +45,7 @@ pub async fn run(servers: [&Server; 2], fragments: &str, scale: f64, rounds: u32
     }
     let rate = |i: usize| scale.reads as f64 / median(&seconds[i]);
     let mut table = Table::new(
-        format!("COPY of {} readings ({:.0} MB of CSV)", term::thousands(scale.reads), bytes as f64 / 1e6),
+        format!("COPY of {} reads ({:.0} MB of CSV)", term::thousands(scale.reads), bytes as f64 / 1e6),
         &["run", "Atoll, rows/s", "PostgreSQL, rows/s", "ratio"],
     );
     table.row([

@@ -52,7 +52,7 @@ pub struct BenchArgs {
     /// The TPC-H scale factor: 1 is about 1 GB
     #[arg(long, default_value_t = 0.1, value_name = "N")]
     tpch_scale: f64,
-    /// The scale factor for the demo's readings: 1 is a million rows
+    /// The scale factor for the demo's reads: 1 is a million rows
     #[arg(long, default_value_t = 1.0, value_name = "N")]
     copy_scale: f64,
     /// The directory of PostgreSQL's programs [default: version 15 under /usr/lib/postgresql, or else the newest]
@@ -92,7 +92,7 @@ enum Benchmark {
     Pgbench,
     /// Typical web queries that read a few rows of three small tables
     Everyday,
-    /// COPY of the demo's readings
+    /// COPY of the demo's reads
     Copy,
     /// An event consumer, compared with a hand-written one
     Events,

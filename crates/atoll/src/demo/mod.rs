@@ -46,7 +46,7 @@ const SHOWN_ROWS: usize = 10;
 /// Arguments of `atoll demo`.
 #[derive(Args, Debug)]
 pub struct DemoArgs {
-    /// Data scale factor: 1 is 10,000 users, 10,000 articles and 1,000,000 readings; fractions are allowed
+    /// Data scale factor: 1 is 10,000 users, 10,000 articles and 1,000,000 reads; fractions are allowed
     #[arg(long, default_value_t = DEFAULT_SCALE, value_name = "N", value_parser = scale)]
     scale: f64,
     /// Keep the database in this directory [default: a temporary directory, removed on exit]
