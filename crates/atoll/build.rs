@@ -6,7 +6,8 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The repository, relative to this package. Naming it keeps git from finding another one around a source archive.
+/// The Git directory, relative to this package. Naming it explicitly keeps git from finding an unrelated repository
+/// that encloses a source archive.
 const GIT_DIR: &str = "../../.git";
 
 fn main() {

@@ -21,7 +21,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a response, in bytes.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
-/// The longest `Retry-After` that is honoured, so that one wrong response cannot stop the log for long.
+/// The longest `Retry-After` that is honored, so that one wrong response cannot suspend log export for long.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
 /// A log entry.

@@ -1,7 +1,7 @@
 //! Per-event-loop values.
 //!
-//! Client connections run on dedicated threads, each with its own event loop. A key lookup completes there without
-//! involving other threads, as long as it needs nothing that they own. Waking another thread would cost more than the
+//! Client connections run on dedicated threads, each with its own event loop. A key lookup completes on that thread
+//! alone, as long as it uses no resource that another thread owns. Waking another thread would cost more than the
 //! statement itself. Connections to other nodes therefore exist once per event loop, plus once for all tasks of the
 //! multi-threaded runtime.
 

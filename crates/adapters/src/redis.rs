@@ -1,7 +1,7 @@
 //! A result cache on a Redis or Valkey server, using GET and SET with a time to live.
 //!
-//! Invariant: no cache request delays a query for longer than [`COMMAND_TIMEOUT`]. After a failure, the cache is bypassed
-//! until a background task has reconnected.
+//! Invariant: no cache request delays a query for longer than [`COMMAND_TIMEOUT`]. After a failure, the cache is
+//! bypassed until a background task has reconnected.
 
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, Site};

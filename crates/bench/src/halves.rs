@@ -78,7 +78,7 @@ pub fn measure(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, Be
     let mut table = Table::throughputs("Upper bound for TPC-B on both servers", "pgbench alone", &all);
     table.note(format!(
         "Median of {} alternating rounds of {} s, with 8 clients per server and the simple query protocol. \
-The slower half is reported. The halves are not committed atomically.",
+The slower server's throughput is reported. The halves are not committed atomically.",
         options.rounds, options.seconds
     ));
     Ok(table)

@@ -80,7 +80,7 @@ pub fn ratio(a: f64, b: f64) -> String {
     if b > 0.0 && a.is_finite() { format!("{:.2}x", a / b) } else { "-".into() }
 }
 
-/// Describes this machine's CPU, memory and kernel in one line.
+/// Returns a one-line description of this machine's CPU, memory and kernel.
 pub fn machine() -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let field = |text: &str, name: &str| {

@@ -230,7 +230,7 @@ impl Drop for Process {
     }
 }
 
-/// Returns the CPU time that a process has used, or NaN if `/proc` does not report it.
+/// Returns the CPU time in seconds that a process has used, or NaN if `/proc` does not report it.
 pub fn processor_seconds(process: Option<u32>) -> f64 {
     let used = || {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", process?)).ok()?;

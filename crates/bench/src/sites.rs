@@ -23,8 +23,8 @@ const ATOLL: &str = include_str!("sites/atoll.sql");
 const POSTGRES_FDW: &str = include_str!("sites/postgres_fdw.sql");
 const QUERIES: &str = include_str!("sites/queries.sql");
 
-/// `postgres_fdw` with its defaults, and tuned as the PostgreSQL manual recommends. Each entry has a database name,
-/// server options and settings.
+/// The `postgres_fdw` variants: default settings, and tuned as the PostgreSQL manual recommends. Each entry has a
+/// database name, foreign server options and SQL that changes settings.
 const VARIANTS: [(&str, &str, &str); 2] = [
     ("fdw", "", ""),
     (
@@ -39,7 +39,8 @@ const VARIANTS: [(&str, &str, &str); 2] = [
 pub const ONE_SITE: &str = "WITH (sites = 'a')";
 pub const FRAGMENTS: &str = "WITH (fragments = 2, sites = 'a, b')";
 
-/// Runs the external database benchmarks. `scale` is that of the demo data, where 1 is a million reads.
+/// Runs the external database benchmarks. `scale` is the size of the demo data, where 1 is a million rows in the table
+/// `reads`.
 pub async fn run(options: &Options<'_>, scale: f64) -> Result<Vec<Table>, BenchError> {
     let settings = ["max_prepared_transactions=100"];
     let a = Server::postgres(Some(options.bin), &settings).await?;

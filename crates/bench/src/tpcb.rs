@@ -25,8 +25,8 @@ const LAYOUTS: [(&str, Layout<'_>); 2] = [
     ),
 ];
 
-/// Runs TPC-B against Atoll and against a PostgreSQL server whose tables are already loaded. `sites` are the servers
-/// behind Atoll's sites `a` and `b`.
+/// Runs TPC-B against Atoll and against a PostgreSQL server whose tables are already loaded. `sites` are the PostgreSQL
+/// servers that serve as Atoll's sites `a` and `b`.
 pub async fn measure(both: [&Server; 2], sites: [&Server; 2], options: &Options<'_>) -> Result<Table, BenchError> {
     let directory = tempfile::TempDir::with_prefix("atoll-bench-tpcb-")?;
     let script = directory.path().join("tpcb.sql");

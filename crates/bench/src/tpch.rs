@@ -1,4 +1,4 @@
-//! Runs the 22 TPC-H queries with the validation parameters on both servers, and compares times and results.
+//! Runs the 22 TPC-H queries with the validation parameters on Atoll and PostgreSQL, and compares times and results.
 //!
 //! This is not an audited TPC result, because the refresh functions and the throughput test are omitted.
 

@@ -13,7 +13,7 @@ use super::pgbench::{self, Layout, Options};
 use super::report::{Table, median};
 use super::servers::{Server, processor_seconds};
 
-/// The queries of the console's first screen, each with its interval in seconds.
+/// The queries of the console's first screen, each with its polling interval in seconds.
 const CONSOLE: [(u32, &str); 9] = [
     (2, "SELECT * FROM atoll.nodes ORDER BY node"),
     (

@@ -3,7 +3,8 @@
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 
-/// Below the ephemeral port range, so that outgoing connections do not take the port before the server binds it.
+/// The ports to choose from. They are below the ephemeral port range, so that outgoing connections do not take the port
+/// before the server binds it.
 const RANGE: std::ops::Range<u16> = 12_000..32_000;
 
 /// Returns a loopback port that is currently unused.

@@ -11,7 +11,7 @@ const BATCH_ROWS: u64 = 10_000;
 const SEED: u64 = 0x41_74_6f_6c_6c;
 /// 2026-01-01, in days since 1970-01-01.
 const FIRST_DAY: i64 = 20_454;
-/// Length of the period in which articles are read.
+/// The length of the period in which articles are read, in days.
 const DAYS: u64 = 90;
 const SECONDS_PER_DAY: u64 = 86_400;
 

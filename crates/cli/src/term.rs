@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
 /// Returns true if `stream` should use colour: it is a terminal, `NO_COLOR` is not set (<https://no-color.org>), and
-/// `TERM_WAIT_TIMEOUT` is not `dumb`.
+/// the environment variable TERM is not `dumb`.
 pub fn supports_colour(stream: &impl IsTerminal) -> bool {
     stream.is_terminal()
         && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty())

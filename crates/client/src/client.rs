@@ -19,11 +19,11 @@ use tokio_postgres::{Config, NoTls, Row, Socket};
 /// Maximum number of cached routing maps.
 const MAX_MAPS: usize = 1024;
 
-/// Minimum interval between refreshes of a map. A statement that spans all nodes is forwarded even when the map is
-/// current.
+/// Minimum interval between refreshes of a map. Without it, a statement that spans all nodes would refresh the map
+/// every time, because such a statement is forwarded even when the map is current.
 const MIN_MAP_TTL: Duration = Duration::from_millis(500);
 
-/// Maximum age of a cached map. Refreshing discovers added replicas, which cause no forwarding notice.
+/// Maximum age of a cached map. Periodic refreshes discover added replicas, which cause no forwarding notice.
 const MAX_MAP_TTL: Duration = Duration::from_secs(60);
 
 /// Delay between attempts, once every node has been tried.
@@ -32,8 +32,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Client configuration.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Whether reads are balanced across all nodes with a replica, or sent to the node that receives the writes. On by
-    /// default.
+    /// If true, reads are balanced across all nodes with a replica. If false, they go to the node that receives the
+    /// writes. True by default.
     pub balances_reads: bool,
     /// Timeout for connecting to a node. 3 s by default.
     pub connect_timeout: Duration,
@@ -54,7 +54,8 @@ impl Default for Options {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Written {
-    /// The number of rows changed. `None` if an earlier attempt, whose response was lost, changed them or may have.
+    /// The number of rows changed. `None` if an earlier attempt, whose response was lost, was applied or may have been
+    /// applied.
     pub count: Option<u64>,
     /// The rows from RETURNING. Empty if `count` is `None`.
     pub rows: Vec<Row>,
@@ -62,7 +63,7 @@ pub struct Written {
     pub achieved: Option<Achieved>,
 }
 
-/// The number of durable acknowledgments that a write had when it was confirmed.
+/// The numbers of durable acknowledgments that a write had received when it was confirmed to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Achieved {
     /// Acknowledgments from replicas.

@@ -23,7 +23,7 @@ pub(crate) struct Connection {
     task: JoinHandle<()>,
     /// The node's number, or `None` for a standalone server.
     pub(crate) node: Option<NodeId>,
-    /// Set when the node reports that it does not own the rows.
+    /// Set when the node reports that it forwarded a statement, because it stores no replica of the rows.
     has_forwarded: Arc<AtomicBool>,
     statements: HashMap<String, Statement>,
     /// The session's current settings, or `None` if they are unknown.
@@ -123,7 +123,8 @@ impl Connection {
         let (before, result, after): (_, Result<_, Error>, _) = futures::join!(before, execution, after);
         let final_settings: Option<[String; 2]> = match (before, after) {
             (Ok(()), Ok(after)) => values(after).try_into().ok(),
-            // A write without a request ID targets a table that the clock does not cover.
+            // A write without a request ID targets a table that is not leaderless, so it does not advance the session
+            // clock.
             (Ok(()), Err(_)) if result.is_err() || !settings.read_only && settings.request_id.is_none() => None,
             // Either the statement ran without its settings, or the next one would run with a stale clock.
             (Err(error), _) | (_, Err(error)) => {
@@ -152,7 +153,7 @@ impl Drop for Connection {
 }
 
 impl Settings {
-    /// Returns the SET statements that change `other` into these settings.
+    /// Returns the SET statements that change the session from `other` to these settings.
     fn changes_from(&self, other: Option<&Settings>) -> String {
         let mut sql = String::new();
         if other.is_none_or(|other| other.read_only != self.read_only) {

@@ -17,8 +17,8 @@ const FAILURE_BACKOFF: Duration = Duration::from_secs(5);
 
 struct Node {
     config: Config,
-    /// The node number that it last reported. `Some(None)` for a standalone server, and `None` if it has never
-    /// responded.
+    /// The node number that the node last reported. `Some(None)` for a standalone server, and `None` if the node has
+    /// never responded.
     id: Option<Option<NodeId>>,
     connection: Option<Connection>,
     failed_at: Option<Instant>,
@@ -79,19 +79,19 @@ impl<T> Nodes<T> {
         self.all.len()
     }
 
-    /// Chooses a node. Prefers nodes without a recent failure, then the one that failed longest ago, and among equals
-    /// an owner. If the flag is true, ties are spread evenly. Otherwise the first owner wins, so that writes to a row
-    /// go to one replica and do not conflict.
+    /// Chooses a node and returns its index. Prefers nodes without a recent failure, then the node that failed longest
+    /// ago. Among equally ranked nodes, prefers one of `owners`. If `balance` is true, ties are spread evenly.
+    /// Otherwise the first owner wins, so that writes to a row go to one replica and do not conflict.
     pub(crate) fn choose(&mut self, owners: &[NodeId], balance: bool) -> usize {
         let rank = |node: &Node| {
             let owner_rank = match node.id {
                 Some(id) => owners.iter().position(|owner| Some(*owner) == id),
-                // The node may be an owner, which only connecting to it can determine.
+                // The node's number is unknown until the client connects to it, so it may be an owner.
                 None => Some(owners.len()),
             };
             (
-                node.failed_at.filter(|at| at.elapsed() < FAILURE_BACKOFF),
-                owner_rank.map_or(usize::MAX, |at| if balance { 0 } else { at }),
+                node.failed_at.filter(|failed_at| failed_at.elapsed() < FAILURE_BACKOFF),
+                owner_rank.map_or(usize::MAX, |position| if balance { 0 } else { position }),
             )
         };
         let ranks: Vec<_> = self.all.iter().map(rank).collect();

@@ -22,7 +22,7 @@ pub const TOTAL: i64 = ACCOUNTS * OPENING_BALANCE;
 /// Size of each client's range of transfer IDs.
 const STRIDE: i64 = 100_000_000;
 
-/// Returns the statements that create the bank. If `spread` is true, they include Atoll's distribution clauses.
+/// Returns the statements that create the bank. If `is_distributed` is true, they include Atoll's distribution clauses.
 pub fn setup(spread: bool, clients: i64) -> Vec<String> {
     let clause = |text: &str| {
         if spread { format!(" {text}") } else { String::new() }
@@ -48,10 +48,10 @@ pub fn setup(spread: bool, clients: i64) -> Vec<String> {
     statements
 }
 
-/// Creates the bank in a cluster, with two replicas of every fragment and three of `marks`.
+/// Creates the bank in a cluster, with two replicas of every fragment and three of the table `marks`.
 ///
 /// # Errors
-/// The statement that failed, and its error.
+/// Fails with the text and the error of the first statement that fails.
 pub fn create_in_cluster(cluster: &Cluster, clients: i64) -> io::Result<()> {
     let copies = "replication = 'all', on_replica_down = 'catch_up'";
     let mut client = cluster.connect().map_err(io::Error::other)?;
@@ -63,7 +63,8 @@ pub fn create_in_cluster(cluster: &Cluster, clients: i64) -> io::Result<()> {
     Ok(())
 }
 
-/// Waits until the cluster has no in-doubt transactions and every replica serves, and then audits the bank.
+/// Waits until the cluster has no in-doubt transactions and every replica is in the state `serving`, and then audits
+/// the bank.
 ///
 /// # Errors
 /// Fails if the cluster does not reach that state in time.
@@ -71,10 +72,10 @@ pub fn create_in_cluster(cluster: &Cluster, clients: i64) -> io::Result<()> {
 /// # Panics
 /// Panics if the audit fails, with the violations and the tail of every log.
 pub fn wait_and_audit(cluster: &Cluster, tellers: &[Teller]) -> io::Result<()> {
-    cluster.eventually("nothing is in doubt", |client| {
+    cluster.eventually("no transaction is in doubt", |client| {
         Ok(client.query("SELECT count(*) FROM atoll.in_doubt")?.scalar() == Some("0"))
     })?;
-    cluster.eventually("every replica serves", |client| {
+    cluster.eventually("every replica is serving", |client| {
         Ok(client.query("SELECT count(*) FROM atoll.replicas WHERE state <> 'serving'")?.scalar() == Some("0"))
     })?;
     let violations = cluster.connect().and_then(|mut client| audit(&mut client, tellers)).map_err(io::Error::other)?;
@@ -82,13 +83,13 @@ pub fn wait_and_audit(cluster: &Cluster, tellers: &[Teller]) -> io::Result<()> {
     Ok(())
 }
 
-/// A client and its record of transfers.
+/// A client of the bank workload, with its record of transfers.
 #[derive(Debug)]
 pub struct Teller {
     number: i64,
     rng: Rng,
     next: i64,
-    /// The statement that starts its transactions.
+    /// The statement that starts each transaction.
     begin: &'static str,
     /// Transfers whose COMMIT was acknowledged.
     acknowledged: BTreeSet<i64>,
@@ -126,7 +127,7 @@ impl Teller {
     /// Transfers money until `stop` is set or the connection is lost.
     ///
     /// # Errors
-    /// Any error that is neither retryable nor caused by an interruption.
+    /// Fails on any error that matches neither [`is_transient`] nor [`is_interrupted`].
     pub fn work(&mut self, server: &dyn Server, stop: &AtomicBool) -> Result<(), Error> {
         let Ok(mut client) = server.connect() else {
             return Ok(());
@@ -141,7 +142,7 @@ impl Teller {
                         return Ok(());
                     }
                 }
-                // The server is stopping or has lost its term, or a site is down and may return.
+                // The server is stopping, the cluster's term has ended, or a site is temporarily down.
                 Err(Error::Sql { sqlstate, .. }) if is_interrupted(&sqlstate) => return Ok(()),
                 Err(other) => return Err(other),
             }
@@ -229,7 +230,7 @@ pub fn audit(client: &mut Client, tellers: &[Teller]) -> Result<Vec<String>, Err
     }
     if balances != replayed {
         let differing: Vec<_> = balances.iter().filter(|(id, b)| replayed.get(id) != Some(b)).take(5).collect();
-        violations.push(format!("balances do not match the journal, first: {differing:?}"));
+        violations.push(format!("balances do not match the journal; first differences: {differing:?}"));
     }
     // Also count the journal rows through the index.
     let by_index: i64 = (0..ACCOUNTS)
@@ -244,24 +245,28 @@ pub fn audit(client: &mut Client, tellers: &[Teller]) -> Result<Vec<String>, Err
         let missing: Vec<_> = teller.acknowledged.iter().filter(|id| !journal.contains_key(id)).collect();
         if !missing.is_empty() {
             let (n, first) = (missing.len(), missing[0]);
-            violations.push(format!("client {}: {n} acknowledged transfers are lost, first {first}", teller.number));
+            violations
+                .push(format!("client {}: {n} acknowledged transfers are lost, starting with {first}", teller.number));
         }
         known.extend(teller.acknowledged.iter().chain(&teller.in_doubt).copied());
         let range = teller.number * STRIDE..(teller.number + 1) * STRIDE;
         let last = journal.range(range).next_back().map_or(-1, |(id, _)| *id);
-        // Read often enough to reach each replica twice.
+        // Read `marks` six times, to reach each of its three replicas twice.
         for _ in 0..6 {
             let mark = numbers(client, &format!("SELECT last FROM marks WHERE client = {}", teller.number))?[0][0];
             if mark != last {
-                violations
-                    .push(format!("client {}: its mark is {mark}, but its last transfer is {last}", teller.number));
+                violations.push(format!(
+                    "client {}: table \"marks\" records transfer {mark}, but the last one in the journal is {last}",
+                    teller.number
+                ));
                 break;
             }
         }
     }
     let unexpected: Vec<_> = journal.keys().filter(|id| !known.contains(id)).collect();
     if let Some(first) = unexpected.first() {
-        violations.push(format!("found {} transfers that were never committed, first {first}", unexpected.len()));
+        violations
+            .push(format!("found {} transfers that were never committed, starting with {first}", unexpected.len()));
     }
     Ok(violations)
 }

@@ -21,7 +21,7 @@ pub const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The environment variables of one process.
 pub type Settings = Vec<(&'static str, String)>;
 
-/// If this variable is set, the node starts as a spare without a node to join.
+/// The environment variable that starts a node as a spare. A spare has no join address and waits for `ADD NODE`.
 const SPARE: &str = "ATOLL_SPARE";
 
 /// One process of a cluster.
@@ -34,9 +34,9 @@ pub struct Node {
     sql: SocketAddr,
     http: SocketAddr,
     peers: SocketAddr,
-    /// The node's own environment variables.
+    /// The environment variables specific to this node.
     settings: Settings,
-    /// True if the node runs an earlier version, where one is available, until it is [upgraded](Cluster::upgrade).
+    /// True if the node runs an earlier Atoll version, if one is available, until it is [upgraded](Cluster::upgrade).
     is_earlier: bool,
     /// Offset in the log at which the output of the most recent process starts.
     log_offset: u64,
@@ -84,7 +84,7 @@ impl Node {
     /// Sends a GET request to the node and returns the status and the body.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// Fails if the node does not respond.
     pub fn get(&self, path: &str) -> io::Result<(u16, String)> {
         let response = crate::http::request(self.http, &[&format!("GET {path}")], b"")?;
         Ok((response.status, response.text()))
@@ -136,10 +136,10 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `count` nodes and waits until each has a site.
+    /// Starts `count` nodes and waits until each node's embedded site has been created.
     ///
     /// # Panics
-    /// Panics if they do not form a cluster.
+    /// Panics if the nodes do not form a cluster.
     pub fn start(count: usize) -> Self {
         Self::start_with(count, &|_| vec![])
     }
@@ -294,7 +294,8 @@ impl Cluster {
         self.wait_for_connections(id)
     }
 
-    /// Starts a removed node with an empty data directory, and waits until it has joined and has a site.
+    /// Starts a removed node with an empty data directory, and waits until it has joined and its embedded site has been
+    /// created.
     ///
     /// # Errors
     /// Fails if the node does not join.
@@ -349,7 +350,7 @@ impl Cluster {
         self.nodes[id - 1].settings = settings;
     }
 
-    /// Waits until a node's process exits, and returns true if it succeeded.
+    /// Waits until a node's process exits, and returns true if the exit status indicates success.
     ///
     /// # Errors
     /// Fails with the node's log if it does not exit within [`CLUSTER_TIMEOUT`].
@@ -425,7 +426,7 @@ impl Cluster {
 
     fn wait_for_sites(&mut self) -> io::Result<()> {
         let wanted = self.nodes.len();
-        self.eventually("each node has a site", |client| {
+        self.eventually("each node has an embedded site", |client| {
             Ok(client.query("SELECT DISTINCT node FROM atoll.sites WHERE node IS NOT NULL")?.rows.len() == wanted)
         })
     }
@@ -440,7 +441,7 @@ impl Cluster {
         mut condition: impl FnMut(&mut Client) -> Result<bool, Error>,
     ) -> io::Result<()> {
         let began = Instant::now();
-        let mut problem = String::from("no");
+        let mut problem = String::from("the condition was false");
         while began.elapsed() < CLUSTER_TIMEOUT {
             match self.connect().and_then(|mut client| condition(&mut client)) {
                 Ok(true) => {
@@ -483,7 +484,7 @@ fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
     if status.success() { Ok(()) } else { Err(io::Error::other(format!("cp: {status}"))) }
 }
 
-/// Returns settings that shift a process's wall clock by the offset `off`.
+/// Returns settings that shift a process's wall clock by `offset`, in faketime's syntax.
 ///
 /// # Errors
 /// Fails if faketime is not installed.
@@ -499,8 +500,8 @@ pub fn clock_offset(off: &str) -> io::Result<Settings> {
     ])
 }
 
-/// Creates a node's certificate for `host`, and returns the settings that the node needs to use it. The certificate is
-/// valid for one day from the time that `atoll cert` sees with the settings `own`.
+/// Creates a node's certificate for `host`, and returns the settings that the node needs to use it. `atoll cert` runs
+/// with `clock_settings`, which may shift its clock. The certificate is valid for one day by that clock.
 ///
 /// # Errors
 /// Fails with the output of `atoll cert`.

@@ -132,6 +132,6 @@ mod tests {
             vec!["5000000018".to_string(), "5000000027".to_string()],
             vec!["5000000027".to_string(), "5000000018".to_string()],
         );
-        assert!(same_rows(&[Kind::Real], &a, &b, false), "numbers that differ in a late digit");
+        assert!(same_rows(&[Kind::Real], &a, &b, false), "numbers that differ only in their last digits");
     }
 }

@@ -41,12 +41,12 @@ impl SmallDisk {
         if status.success() { Ok(()) } else { Err(io::Error::other(format!("could not remount: {status}"))) }
     }
 
-    /// Writes a filler file until only `left` megabytes are free.
+    /// Writes a filler file until only `free_megabytes` are free.
     ///
     /// # Errors
     /// Any I/O error other than the expected full disk.
     pub fn fill(&self, left: u64) -> io::Result<()> {
-        // Compute the size first, so that free space never drops below `left`, even briefly.
+        // Compute the size first, so that free space never drops below `free_megabytes`, even briefly.
         let bytes = if left == 0 { u64::MAX } else { self.available()?.saturating_sub(left) << 20 };
         match io::copy(&mut io::repeat(1).take(bytes), &mut File::create(self.filler())?) {
             Err(error) if left == 0 && error.kind() == io::ErrorKind::StorageFull => Ok(()),

@@ -19,9 +19,10 @@ pub struct Forwarder {
 struct ForwarderState {
     /// The server to forward to. If `None`, new connections are closed immediately.
     target: Option<SocketAddr>,
-    /// The text in a request that makes the forwarder break before the server receives it.
+    /// A request that contains this text is not delivered, and stops all forwarding.
     break_trigger: Option<&'static str>,
-    /// The text that closes the next connection that sends it, and whether the server still receives it.
+    /// The text that makes the forwarder close the next connection that sends it, and whether the server still receives
+    /// that message.
     close_trigger: Option<(&'static str, bool)>,
     /// Random loss of responses: the text to match, the percentage to drop and the random number generator.
     response_loss: Option<(&'static str, usize, Rng)>,
@@ -70,7 +71,7 @@ impl Forwarder {
         self.state().set_target(Some(target));
     }
 
-    /// Breaks the forwarder as soon as a client sends `trigger`. The server receives neither that message nor any later
+    /// Stops forwarding as soon as a client sends `trigger`. The server receives neither that message nor any later
     /// one.
     pub fn break_before(&self, trigger: &'static str) {
         self.state().break_trigger = Some(trigger);
@@ -81,8 +82,8 @@ impl Forwarder {
         self.state().set_target(None);
     }
 
-    /// Simulates a network partition by holding back all data and connection closures. Passing false delivers them
-    /// late.
+    /// Simulates a network partition by holding back all data and connection closures. Passing false ends the partition
+    /// and delivers what was held back.
     pub fn silence(&self, is_silent: bool) {
         self.state().is_silent = is_silent;
     }

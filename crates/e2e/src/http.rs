@@ -62,7 +62,7 @@ async fn exchange(address: SocketAddr, head: &[&str], body: &[u8]) -> io::Result
         let (name, value) = line.split_once(':').ok_or_else(invalid)?;
         request = request.header(name, value.trim_start());
     }
-    // A test can announce a body and then withhold it.
+    // A test can send a `Content-Length` header and never send the body.
     let is_announced = request.headers_ref().is_some_and(|headers| headers.contains_key(CONTENT_LENGTH));
     let body = if is_announced && body.is_empty() {
         Body::stream(futures::stream::pending())

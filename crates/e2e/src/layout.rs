@@ -27,7 +27,7 @@ pub enum Layout {
     Replicated,
     /// Like `Hash`, on the nodes of a cluster, with connections assigned round-robin.
     Nodes,
-    /// Three fragments on one node, with the first connection going to another node.
+    /// Three fragments on one node. The first connection goes to a different node.
     OtherNode,
     /// Like `Colocated`, on two PostgreSQL servers.
     PostgreSqlSites,

@@ -55,16 +55,17 @@ pub struct Call {
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct State {
     value: i64,
-    /// The calls that can take effect next.
+    /// The indexes of the calls that can take effect next.
     open: Vec<usize>,
-    /// The first call that must wait for one of the `open` calls.
+    /// The index of the first call that must wait for one of the candidate calls.
     next: usize,
 }
 
 /// Searches for a linearization of `history` on a register that starts at `initial`.
 ///
 /// # Errors
-/// If there is none. The message lists the calls at which the longest attempt got stuck, and those just before.
+/// Fails if no linearization exists. The message lists the calls that the longest partial linearization could not
+/// place, and the calls just before them.
 pub fn check(initial: i64, history: &[Call]) -> Result<(), String> {
     let mut calls = history.to_vec();
     calls.sort_by_key(|call| call.began);
@@ -98,8 +99,9 @@ pub fn check(initial: i64, history: &[Call]) -> Result<(), String> {
         }
     }
     let shown = (0..furthest.next).filter(|at| at + 12 >= furthest.next || furthest.open.contains(at));
-    let line =
-        |at: usize| format!("\n  {} {:?}", if furthest.open.contains(&at) { "left " } else { "taken" }, calls[at]);
+    let line = |at: usize| {
+        format!("\n  {} {:?}", if furthest.open.contains(&at) { "pending   " } else { "linearized" }, calls[at])
+    };
     Err(format!("no linearization continues from the value {}:{}", furthest.value, shown.map(line).collect::<String>()))
 }
 

@@ -50,7 +50,7 @@ impl Host {
         Host::PostgreSql(PostgreSql::start_with(&["fsync=on", "full_page_writes=on", "max_connections=300"]))
     }
 
-    /// Returns the argument that corresponds to this server's engine.
+    /// Returns `mariadb` or `postgresql`, depending on this server's engine.
     pub fn either<T>(&self, mariadb: T, postgresql: T) -> T {
         match self {
             Host::MariaDb(_) => mariadb,

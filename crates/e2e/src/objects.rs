@@ -69,7 +69,7 @@ impl Bucket {
         format!("http://{}/films", self.address)
     }
 
-    /// Returns the part of the statement that follows `CREATE SITE name`.
+    /// Returns the part of this bucket's `CREATE SITE` statement that follows the site name.
     pub fn definition(&self) -> String {
         format!("ENGINE s3 OPTIONS (url '{}', access_key 'key', secret_key 'secret')", self.url())
     }

@@ -1,4 +1,5 @@
-//! A private PgBouncer in front of a private PostgreSQL server. It forwards few of the clients' startup parameters.
+//! A private PgBouncer in front of a private PostgreSQL server. PgBouncer forwards only a few of a client's startup
+//! parameters.
 
 use crate::server::{Process, Server, free_port, loopback, server_account};
 use std::fs::File;
@@ -25,7 +26,7 @@ impl PgBouncer {
     /// If PgBouncer is not installed or does not start.
     pub fn to(server: &dyn Server) -> io::Result<Self> {
         let mut directories = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect::<Vec<_>>();
-        // Debian's package installs it in a directory that is only on root's PATH.
+        // Debian's package installs PgBouncer in a directory that is only on root's PATH.
         directories.push("/usr/sbin".into());
         let program = directories.iter().map(|directory| directory.join("pgbouncer")).find(|file| file.exists());
         let program: PathBuf = program.ok_or_else(|| io::Error::other("no PgBouncer found"))?;

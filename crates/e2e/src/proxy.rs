@@ -90,7 +90,8 @@ impl Proxy {
             if frame[3] == DATA && length > 0 && self.damages.load(Ordering::Relaxed) && last.elapsed() > PAUSE {
                 last = Instant::now();
                 self.damaged.fetch_add(1, Ordering::Relaxed);
-                // The last byte is always part of a message, regardless of what precedes it.
+                // The last payload byte always belongs to a gRPC message, so flipping it leaves the HTTP/2 framing
+                // intact.
                 frame[HEAD + length - 1] ^= 1;
             }
             to.write_all(&frame)?;

@@ -584,7 +584,8 @@ pub(crate) fn command_of(program: PathBuf) -> io::Result<Command> {
             command.env_remove(name);
         }
     }
-    // Many servers run at once, so each gets a fixed share. That also makes their limits the same on every machine.
+    // Many servers run at once, so each gets a fixed memory budget. That also makes their limits the same on every
+    // machine.
     command.env("ATOLL_LIMITS_TOTAL_MEMORY", "2 GiB");
     Ok(command)
 }

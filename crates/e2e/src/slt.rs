@@ -139,8 +139,8 @@ impl Script {
         !self.except.iter().any(|name| layout.matches_name(name))
     }
 
-    /// Runs the script on an empty server, using the sites at `urls`. Returns the number of records run and the
-    /// failures.
+    /// Runs the script on an empty server, with the external databases at `urls` as sites. Returns the number of
+    /// records run and the failures.
     pub fn run(
         &self,
         server: &dyn Server,

@@ -15,7 +15,7 @@ use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// The size of each client's range of values and row IDs. Client `n` counts up from `n * STRIDE`.
+/// The size of each client's range of values and row IDs. Client `n` counts up from `n` times this size.
 const STRIDE: i64 = 100_000_000;
 
 /// The workload of one client.
@@ -118,7 +118,7 @@ impl Load {
             session = (error.sqlstate().is_some() && client.query("ROLLBACK").is_ok()).then_some(client);
         }
         for (count, first) in errors.values() {
-            println!("client {index}: {count} errors like {first}");
+            println!("client {index}: {count} errors, starting with {first}");
         }
         unexpected.into_iter().take(5).collect()
     }
@@ -150,7 +150,7 @@ pub struct Registers {
 impl Registers {
     const ACTIVE_KEYS: usize = 3;
 
-    /// Creates the table on `site`, with enough rows for `turns` calls to [`Registers::rotate_keys`].
+    /// Creates the table on `site`, with enough rows for `rotations` calls to [`Registers::rotate_keys`].
     pub fn create(client: &mut Client, site: &str, turns: usize) -> Self {
         let last = (turns + 1) * Self::ACTIVE_KEYS - 1;
         rows(client, &format!("CREATE TABLE registers (id int PRIMARY KEY, value bigint NOT NULL) TABLESPACE {site}"));
@@ -248,7 +248,7 @@ impl Worker for RegisterClient<'_> {
 #[derive(Debug)]
 pub struct Inserter {
     next: i64,
-    /// True if each row gets a ticket number from `counter`, a single row on which all such clients contend.
+    /// True if each row gets a ticket number from the table `counter`, whose single row all such clients contend for.
     uses_tickets: bool,
     acknowledged: BTreeSet<i64>,
     unknown: BTreeSet<i64>,
@@ -292,7 +292,7 @@ impl Inserter {
         ];
         let violations = findings.into_iter().filter(|(_, offending)| !offending.is_empty());
         violations
-            .map(|(problem, offending)| format!("{problem}: {}, first {}", offending.len(), offending[0]))
+            .map(|(problem, offending)| format!("{problem}: {} cases, starting with {}", offending.len(), offending[0]))
             .collect()
     }
 }
@@ -327,7 +327,7 @@ impl Worker for Teller {
 #[derive(Debug, Default)]
 pub struct BalanceChecker {
     reads_from_followers: bool,
-    /// One line for each torn read, in which the sum differed from the expected total.
+    /// One line for each inconsistent read, in which the sum differed from the expected total.
     pub torn_reads: Vec<String>,
 }
 

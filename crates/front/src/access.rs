@@ -1,5 +1,5 @@
-//! Tracks whether the database is available. In a cluster it is briefly unavailable while the nodes reestablish a term.
-//! A standalone server is always available.
+//! Tracks whether the database is available. In a cluster, it is briefly unavailable while the coordinator or the
+//! membership changes. A standalone server is always available.
 //!
 //! Invariant: a client that needs the database while it is unavailable waits for a bounded time and keeps its session.
 
@@ -34,7 +34,7 @@ impl From<Unavailable> for Error {
 /// A database, or the reason why it is unavailable.
 pub type Availability = Result<Arc<dyn Database>, Unavailable>;
 
-/// Returns the availability of a database that is always available.
+/// Returns a receiver that always reports `database` as available.
 pub fn always(database: Arc<dyn Database>) -> watch::Receiver<Availability> {
     watch::channel(Ok(database)).1
 }
@@ -50,7 +50,7 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    /// Creates the accessor. Clients wait for the database for at most the given time.
+    /// Creates the accessor. Clients wait for the database for at most `wait_timeout`.
     pub(crate) fn new(
         database: watch::Receiver<Availability>,
         password_pending: watch::Receiver<bool>,
@@ -60,8 +60,8 @@ impl Access {
         Access { database, password_pending, wait_timeout, shutdown }
     }
 
-    /// Returns the availability for clients. The database is withheld while its first password is pending, because
-    /// local clients could log in without one.
+    /// Returns the availability as clients see it. The database is reported as unavailable while the initial password
+    /// is being set, because local clients could otherwise log in without one.
     fn availability(&self) -> Availability {
         let is_pending = *self.password_pending.borrow();
         let database = self.database.borrow().clone()?;
@@ -86,7 +86,7 @@ impl Access {
     /// Checks that statements can be executed now.
     ///
     /// # Errors
-    /// The reason why they cannot.
+    /// `AdminShutdown` during shutdown, or the reason why the database is unavailable.
     pub(crate) fn check(&self) -> Result<()> {
         if self.shutdown.is_cancelled() {
             return Err(shutting_down());
@@ -94,7 +94,7 @@ impl Access {
         self.availability().map(drop).map_err(Error::from)
     }
 
-    /// Completes when shutdown starts.
+    /// Waits until shutdown starts.
     pub(crate) async fn until_shutdown(&self) {
         self.shutdown.cancelled().await;
     }
@@ -104,7 +104,7 @@ impl Access {
         self.database.borrow().as_ref().is_ok_and(|database| database.has_password())
     }
 
-    /// Completes when a role has a password.
+    /// Waits until a role has a password.
     pub(crate) async fn until_password(&self) {
         let mut database = self.database.clone();
         while !self.has_password() {
@@ -118,8 +118,8 @@ impl Access {
     /// Waits until the database is available and returns it.
     ///
     /// # Errors
-    /// The reason for its unavailability, after the timeout or immediately for a long outage. `AdminShutdown` during
-    /// shutdown.
+    /// The reason why the database is unavailable, after the timeout or immediately for a long outage. `AdminShutdown`
+    /// during shutdown.
     pub(crate) async fn open(&self) -> Result<Arc<dyn Database>> {
         let (mut database, mut password_pending) = (self.database.clone(), self.password_pending.clone());
         let deadline = Instant::now() + self.wait_timeout;

@@ -177,7 +177,7 @@ impl Column {
                     .ok_or_else(|| Error::internal(format!("result column has unsupported Arrow type {other}")))?;
                 let options = CastOptions { safe: false, ..CastOptions::default() };
                 let cast = cast_with_options(array, &to, &options).map_err(|e| cast_error(&e, &to))?;
-                // A dictionary's values may have an uncommon type too. The recursion ends because `common` has no
+                // A dictionary's values may have an uncommon type too. The recursion ends because `common_type` has no
                 // cycles.
                 Column::new(&cast)?
             }
@@ -245,14 +245,14 @@ impl Column {
     }
 }
 
-/// Returns the columns of a batch, after checking their number against the announced ones.
+/// Returns the columns of a batch, after checking that their number matches the result's description.
 ///
 /// # Errors
 /// The errors of [`Column::new`], or `Internal` if the number of columns differs.
 pub(crate) fn columns_of(batch: &RecordBatch, announced: &[ResultColumn]) -> Result<Vec<Column>> {
     if batch.num_columns() != announced.len() {
         return Err(Error::internal(format!(
-            "result batch has {} columns, but {} were announced",
+            "result batch has {} columns, expected {}",
             batch.num_columns(),
             announced.len()
         )));
@@ -320,7 +320,7 @@ mod tests {
             (
                 Arc::new(
                     FixedSizeBinaryArray::try_from_sparse_iter_with_size([Some([3u8, 4]), None].into_iter(), 2)
-                        .expect("sizes fit"),
+                        .expect("the values have the declared size"),
                 ),
                 "\\x0304",
             ),
@@ -348,7 +348,7 @@ mod tests {
             write_text(&ty, column.cell(0), &atoll_model::Zone::UTC, &mut text);
             assert_eq!(String::from_utf8_lossy(&text), want, "{}", array.data_type());
             let mut binary = Vec::new();
-            write_binary(&ty, column.cell(0), &mut binary).expect("has a binary form");
+            write_binary(&ty, column.cell(0), &mut binary).expect("the type has a binary format");
             assert!(matches!(column.cell(1), Cell::Null), "{}", array.data_type());
         }
     }

@@ -22,17 +22,18 @@ pub struct FrontConfig {
     pub tls: Option<Tls>,
     /// The resource limits.
     pub limits: Limits,
-    /// The secret from which the salts of unknown users are derived, or `None` for a random one. It must persist across
-    /// restarts, or changing salts would reveal which users do not exist.
+    /// The secret from which the mock SCRAM salts of unknown users are derived, or `None` for a random secret. The
+    /// secret must persist across restarts, or changing salts would reveal which users do not exist.
     pub mock_secret: Option<[u8; 32]>,
     /// The user for HTTP requests without credentials, which are accepted only from loopback addresses.
     pub default_user: String,
     /// The database name for HTTP requests.
     pub database: String,
-    /// True if a role is known to have a password before the database is available. Until one has, the listeners bind
-    /// only to loopback addresses.
+    /// True if a role already has a password at startup, before the database is open. Until a role has a password, the
+    /// listeners bind only to loopback addresses.
     pub has_password: bool,
-    /// True while the server is setting its first password. Meanwhile, clients wait unless a role has a password.
+    /// True while the server is setting its initial password. Meanwhile, clients wait unless a role already has a
+    /// password.
     pub password_pending: watch::Receiver<bool>,
 }
 

@@ -49,7 +49,7 @@ pub struct FrontHandle {
 }
 
 impl FrontHandle {
-    /// The database that the listeners serve, or why it is unavailable.
+    /// Returns a receiver for the database that the listeners serve, or for the reason why it is unavailable.
     pub fn availability(&self) -> watch::Receiver<Availability> {
         self.database.clone()
     }
@@ -79,7 +79,7 @@ impl FrontHandle {
 }
 
 impl Drop for FrontHandle {
-    /// Starts the shutdown, because the listeners could not be stopped without their handle.
+    /// Starts the shutdown, because nothing can stop the listeners once their handle is gone.
     fn drop(&mut self) {
         self.shutdown.cancel();
     }

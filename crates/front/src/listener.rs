@@ -31,8 +31,8 @@ pub(crate) struct ClientListener {
 }
 
 impl ClientListener {
-    /// Opens a listener for `address`. Port 0 selects a free port. `is_guarded` is true if some role is known to have a
-    /// password before the database is available.
+    /// Opens a listener for `address`. Port 0 selects a free port. `has_initial_password` is true if a role already has
+    /// a password at startup, before the database is open.
     ///
     /// # Errors
     /// `Io` if the address is in use or does not belong to this machine.

@@ -53,7 +53,7 @@ impl StatementKind {
 pub(crate) struct StatementMetrics {
     statements: [Counter; StatementKind::ALL.len()],
     seconds: [Histogram; StatementKind::ALL.len()],
-    rows: Counter,
+    rows_sent: Counter,
 }
 
 impl StatementMetrics {
@@ -63,7 +63,7 @@ impl StatementMetrics {
                 .map(|(_, name)| counter!("atoll_statements_total", "kind" => name, "entrance" => listener)),
             seconds: StatementKind::ALL
                 .map(|(_, name)| histogram!("atoll_statement_seconds", "kind" => name, "entrance" => listener)),
-            rows: counter!("atoll_rows_sent_total", "entrance" => listener),
+            rows_sent: counter!("atoll_rows_sent_total", "entrance" => listener),
         }
     }
 
@@ -75,7 +75,7 @@ impl StatementMetrics {
 
     /// Records result rows sent to a client.
     pub(crate) fn rows(&self, rows: u64) {
-        self.rows.increment(rows);
+        self.rows_sent.increment(rows);
     }
 
     /// Records a failed statement or connection.

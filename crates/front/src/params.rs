@@ -15,7 +15,7 @@ const MAX_DIMENSIONS: usize = 6;
 pub(crate) fn declared_type(oid: u32) -> Option<SqlType> {
     match oid {
         0 => None,
-        // oid and its aliases are numbers; "char" is text.
+        // `oid` and its alias types are decoded as integers, and `"char"` as text.
         26 | 24 | 28 | 29 | 2202..=2204 | 2206 => Some(SqlType::Int8),
         1028 => Some(SqlType::Array(Box::new(SqlType::Int8))),
         18 => Some(SqlType::Text),
@@ -25,8 +25,8 @@ pub(crate) fn declared_type(oid: u32) -> Option<SqlType> {
     }
 }
 
-/// Returns true if `oid` is a type that Atoll lacks, whose values can be read only in text format. `xml` is exempt,
-/// because its binary format is text.
+/// Returns true if `oid` is a type that Atoll does not support, whose values can be read only in text format. `xml` is
+/// exempt, because its binary format is text.
 pub(crate) fn is_unsupported_oid(oid: u32) -> bool {
     !matches!(oid, 0 | 142 | 705) && declared_type(oid).is_none()
 }
@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     fn detects_unsupported_type_oids() {
-        // timetz, int4range, cidr; xml, unknown, jsonb, oid[].
+        // Unsupported: timetz, int4range and cidr. Supported: unspecified, xml, unknown, jsonb and `oid[]`.
         assert!([1266, 3904, 650].into_iter().all(is_unsupported_oid));
         assert!(![0, 142, 705, 3802, 1028].into_iter().any(is_unsupported_oid));
     }

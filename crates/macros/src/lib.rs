@@ -1,8 +1,8 @@
 //! [`macro@dyn_async`]: async methods in traits that are used as trait objects.
 //!
 //! The `async-trait` crate does the same but adds lifetime `where` clauses to each method. With such clauses rustc does
-//! not cache its `OutgoingRequest` proofs and repeats them for every method, over all types that the method's future holds. That
-//! would dominate the compile time of Atoll's own crates.
+//! not cache its proofs that a future is `Send`. It repeats them for every method, over all types that the method's
+//! future holds. That would dominate the compile time of Atoll's own crates.
 //!
 //! Invariant: the generated signatures have no `where` clause.
 
@@ -11,7 +11,7 @@ use quote::{ToTokens, format_ident};
 use syn::visit_mut::{self, VisitMut};
 use syn::{Block, FnArg, ImplItem, Item, Lifetime, Pat, ReturnType, Signature, Stmt, TraitItem, Type, parse_quote};
 
-/// Makes each `async fn` of a trait, or of its implementation, return a boxed `OutgoingRequest` future.
+/// Makes each `async fn` of a trait, or of its implementation, return a boxed `Send` future.
 ///
 /// All elided lifetimes of a method become one, which the future borrows. As with any `async fn`, the future owns the
 /// arguments until it completes or is dropped. A trait with default methods needs `Sync` as a supertrait.

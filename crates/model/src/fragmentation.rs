@@ -150,8 +150,8 @@ impl Table {
         positions
     }
 
-    /// Returns the fragment for the values at [`Table::placing_positions`], or `None` if no fragment accepts them or
-    /// the parent row decides.
+    /// Returns the fragment for the values at [`Table::placing_positions`]. Returns `None` if no fragment accepts them,
+    /// or if the fragment depends on the parent row.
     pub fn place_key(&self, values: &[&Value]) -> Option<usize> {
         let width = if self.fragments.are_salted() { self.fragmentation_positions().len() } else { values.len() };
         let (key, row_key) = values.split_at_checked(width)?;

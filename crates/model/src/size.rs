@@ -1,6 +1,7 @@
-//! Size limits for values that can be far larger than the input they are made from.
+//! Size limits for values that can be far larger than their input.
 //!
-//! Invariant: code that amplifies its input checks the size before it allocates, or as the value grows.
+//! Invariant: code whose output can be much larger than its input checks the size before it allocates, or as the value
+//! grows.
 
 use crate::{Error, ErrorKind, Result, Value};
 

@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 
 const SHARDS: usize = 16;
 
-/// What the node can observe of an open transaction.
+/// The node's read-only view of an open transaction.
 pub(crate) trait ActiveTransaction: Send + Sync {
     fn number(&self) -> u64;
 
@@ -45,10 +45,10 @@ impl ActiveTransactions {
         &self.shards[id as usize % SHARDS]
     }
 
-    /// Registers a transaction before `make` reads the catalog.
+    /// Registers a transaction, and then calls `make` to construct it and read the catalog.
     ///
-    /// A caller that publishes a catalog and then finds no older transaction registered can therefore rely on every
-    /// later transaction seeing that catalog.
+    /// Because of this order, a caller that publishes a catalog and then finds no older transaction registered can rely
+    /// on every later transaction seeing that catalog.
     pub(crate) fn begin<T: ActiveTransaction + 'static>(&self, make: impl FnOnce(u64) -> Arc<T>) -> Arc<T> {
         let id = self.next.fetch_add(1, Ordering::SeqCst);
         self.shard(id).lock().insert(id, None);
@@ -76,7 +76,8 @@ impl ActiveTransactions {
         self.shards.iter().map(|shard| shard.lock().len()).sum()
     }
 
-    /// Returns the oldest catalog version that an open transaction sees. Read `latest` before the call.
+    /// Returns the oldest catalog version that an open transaction sees, at most `latest`. The caller must read
+    /// `latest`, the current version, before the call.
     pub(crate) fn oldest_catalog(&self, latest: CatalogVersion) -> CatalogVersion {
         // A transaction that is still being constructed may see any version.
         if self.all().len() < self.count() {

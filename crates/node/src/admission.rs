@@ -1,6 +1,6 @@
 //! Admission control: limits the number of transactions that use external databases concurrently.
 //!
-//! A transaction holds a connection to each database that it uses until it ends. Without a limit, each transaction
+//! Until it ends, a transaction holds one connection to each database that it uses. Without a limit, each transaction
 //! could hold the last connection to one database while waiting for a connection to another, which is a deadlock. So
 //! only as many transactions are admitted as can have a connection to every database. The others wait here before they
 //! hold anything: a transaction acquires its permit before its first lock on a table stored in an external database.

@@ -72,7 +72,7 @@ impl AdvisoryLockTable {
         Ok(true)
     }
 
-    /// Releases locks.
+    /// Releases the given locks of `node`. Locks that it does not hold are ignored.
     pub(crate) fn release(&self, node: Incarnation, released: &[AdvisoryLock]) {
         let mut locks = self.0.lock();
         let Locks { by_key, count } = &mut *locks;
@@ -88,7 +88,8 @@ impl AdvisoryLockTable {
     }
 }
 
-/// Grants advisory locks at the cluster's coordinator, and forwards requests to it on the other nodes.
+/// The advisory lock service. It grants locks on the cluster coordinator, and forwards requests to the coordinator on
+/// the other nodes.
 pub(crate) struct AdvisoryService {
     role: Arc<ClusterRole>,
     me: Incarnation,
@@ -100,7 +101,7 @@ impl AdvisoryService {
         AdvisoryService { role, me, table: AdvisoryLockTable::default() }
     }
 
-    /// Tries to lock for a session of any node. Call it on the coordinator.
+    /// Tries to acquire a lock for a session on `node`. Must be called on the cluster coordinator.
     pub(crate) fn try_acquire_advisory_for(&self, node: Incarnation, lock: AdvisoryLock) -> Result<bool> {
         let others = self.role.term.as_ref().map(|term| term.other_members()).unwrap_or_default();
         self.table.try_acquire(node, lock, |holder| holder == self.me || others.contains(&holder))

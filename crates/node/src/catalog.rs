@@ -1,4 +1,4 @@
-//! The committed catalog, the lock that serializes its changes, and the replicas that dropped objects leave behind.
+//! The committed catalog, the lock that serializes its changes, and the dropped replicas that are waiting to be purged.
 //!
 //! Invariant: at most one transaction in the cluster holds the catalog lock.
 
@@ -38,7 +38,7 @@ pub(crate) struct CatalogManager {
     pub(crate) current: ArcSwap<Definitions>,
     /// The local part of the catalog lock.
     local_lock: Arc<tokio::sync::Mutex<()>>,
-    /// The lowest id for a new object. Ids from rolled back DDL are never reused.
+    /// The lowest ID available for a new object. IDs from rolled-back DDL are never reused.
     pub(crate) next_object: AtomicU32,
     /// The dropped replicas whose rows are still stored.
     pub(crate) purges: Mutex<Vec<PendingPurge>>,
@@ -85,7 +85,7 @@ impl CatalogManager {
         let Some(term) = &self.role.term else { return };
         match persist::encode(definitions.catalog.written_format(), &*definitions.catalog) {
             Ok(read_list) => term.broadcast(&NodeRequest::Catalog { stored: read_list, dropped }).await,
-            // End the term. The next one starts from the stored catalog.
+            // End the term. The next term starts from the stored catalog.
             Err(error) => {
                 tracing::error!(%error, "could not encode the committed catalog for other nodes");
                 term.end();

@@ -45,7 +45,7 @@ impl FragmentVersions {
         }
     }
 
-    /// Returns the fragment version seen by a reader that started at `since`, or `None` if it is uncertain.
+    /// Returns the fragment version seen by a reader that started at `reader_start`, or `None` if it is uncertain.
     pub(crate) fn version(&self, fragment: FragmentId, since: u64) -> Option<u64> {
         match self.fragments.lock().get(&fragment) {
             None => Some(0),

@@ -1,11 +1,13 @@
-//! The cluster coordinator: maintains the term's view and the cluster-wide locks, and recovers the transactions of
-//! failed nodes.
+//! The cluster coordinator: maintains the term's membership view and the cluster-wide locks, and recovers the
+//! transactions of failed nodes.
 //!
-//! Invariants: messages to a node are sent in the order in which they were decided. A failed node's locks are released
-//! only after two conditions hold:
+//! Invariants: messages to a node are sent in the order in which they were generated. A failed node's locks are
+//! released only after two conditions hold:
 //!
-//! - Its prepared transactions are resolved at all reachable sites, so that no definition changes under them.
-//! - All nodes have any catalog that it stored but did not broadcast, so that the next catalog is based on it.
+//! - Its prepared transactions are resolved at all reachable sites, so that no table's schema changes while they are in
+//!   doubt.
+//! - All nodes have received any catalog that the failed node stored but did not broadcast, so that the next catalog is
+//!   based on that one.
 
 use crate::context::NodeContext;
 use crate::coordinator;
@@ -40,8 +42,8 @@ pub(crate) struct ClusterCoordinator {
     state: Mutex<CoordinatorState>,
     /// Notified when the view manager's next wake-up time may have changed.
     changed: Notify,
-    /// Held from the allocation of an incarnation number until it is in the view, so that incarnations enter in numeric
-    /// order.
+    /// Held from the allocation of an incarnation number until the incarnation is in the view, so that incarnations
+    /// join in numeric order.
     entering: tokio::sync::Mutex<()>,
     node: OnceLock<Weak<NodeContext>>,
 }
@@ -95,7 +97,7 @@ impl ClusterCoordinator {
         (cluster_coordinator, Term::for_coordinator(links, me, own))
     }
 
-    /// Sets the node that recovers the transactions of failed nodes.
+    /// Sets the context of the local node, which is needed to recover the transactions of failed nodes.
     pub(crate) fn set_node(&self, node: Weak<NodeContext>) {
         // This is called only once, when the node is opened.
         let _ = self.node.set(node);
@@ -240,7 +242,8 @@ impl ClusterCoordinator {
                             connection.is_admitted = false;
                             later.push((incarnation, Some(connection.writer)));
                         }
-                        // Do this before any node learns of the removal, because they then consult this node instead.
+                        // Do this before other nodes are notified of the removal, because from then on they consult
+                        // this node instead of the failed one.
                         if let Some(node) = self.node() {
                             node.coordinator.mark_coordinator_lost(incarnation);
                         }
@@ -251,7 +254,7 @@ impl ClusterCoordinator {
         }
         self.changed.notify_one();
         if has_admitted && self.has_all_members() {
-            // Every node has entered this term, so none is still acting in the previous one.
+            // Every node has joined this term, so none is still active in the previous term.
             self.update_locks(LockServer::end_grace_period);
         }
         for (incarnation, writer) in later {
@@ -281,12 +284,12 @@ impl ClusterCoordinator {
         self.node.get()?.upgrade()
     }
 
-    /// Returns true if this node's membership has ended, so that the next coordinator handles any remaining work.
+    /// Returns true if this node has left the term. The next coordinator then handles any remaining work.
     fn has_ended(&self) -> bool {
         self.node().is_none_or(|node| node.coordinator.has_ended())
     }
 
-    /// Fences a failed node, so that it cannot record any more decisions.
+    /// Fences a failed node, so that it cannot record any more commit decisions.
     async fn fence(self: Arc<Self>, incarnation: Incarnation, writer: u64) {
         if let Some(node) = self.node() {
             node.sites.fence_databases(FenceTarget::Incarnation(incarnation.run)).await;
@@ -327,7 +330,7 @@ impl ClusterCoordinator {
     }
 }
 
-/// Takes over the commit decisions and catalog changes of a failed node, which are final by now.
+/// Takes over the commit decisions and catalog changes of a failed node. The node is already fenced, so they are final.
 async fn take_over_decisions(node: &NodeContext, incarnation: Incarnation) -> Result<()> {
     let branch = node.home.branch().await?;
     let log = coordinator::decisions(&*branch)?;

@@ -1,6 +1,6 @@
 //! The components that transactions and background tasks share.
 //!
-//! Invariant: replica groups stop when the last user of the context is gone.
+//! Invariant: replica groups stop when the last reference to the context is dropped.
 
 use crate::active_transactions::ActiveTransactions;
 use crate::admission::Admission;

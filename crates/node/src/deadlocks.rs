@@ -3,7 +3,7 @@
 //! The store detects cycles that consist only of its row locks, when a wait begins (`storage/kv/locks.rs`). Other
 //! cycles involve table locks or several participants, and may include transactions on several nodes. A transaction
 //! that has waited for a while therefore checks periodically whether it is part of a cycle. Each check builds a
-//! wait-for graph from the current lock holders and waiters, like one run of a centralized detector (Özsu & Valduriez,
+//! wait-for graph from the current lock holders and waiters, like one pass of a centralized detector (Özsu & Valduriez,
 //! section 5.2.3).
 //!
 //! Invariant: one member of each cycle is aborted. Checks by waiters on this node's table locks run one at a time, so
@@ -51,7 +51,7 @@ pub(crate) struct TxnWaits {
     txn: ClusterTxnId,
     owners: Vec<LockOwner>,
     blocked_by: Vec<LockOwner>,
-    /// Transactions on the same node that block it on a table lock.
+    /// Transactions on the same node that block this transaction on a table lock.
     table_blockers: Vec<u64>,
 }
 
@@ -260,7 +260,7 @@ impl WaitForGraph {
         }
     }
 
-    /// Returns true if `start` is in a cycle whose other members all satisfy `through`.
+    /// Returns true if `start` is in a cycle whose other members all satisfy `may_traverse`.
     fn is_in_cycle(&self, start: ClusterTxnId, through: impl Fn(ClusterTxnId) -> bool) -> bool {
         let blockers = self.blockers();
         let (mut seen, mut todo) = (HashSet::new(), vec![start]);

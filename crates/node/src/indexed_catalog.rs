@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// A catalog with indexes of the relationships between its tables.
+/// A catalog with lookup tables for the relationships between its tables.
 pub(crate) struct Definitions {
     pub(crate) catalog: Arc<Catalog>,
     /// For each parent table, the tables to check when one of its rows is deleted or updated.
@@ -53,7 +53,7 @@ impl Definitions {
         Arc::new(Definitions { catalog, children, co_located_keys })
     }
 
-    /// Indexes a newer catalog received from another node. Unchanged tables keep their `Arc` from `before`, because
+    /// Indexes a newer catalog received from another node. Unchanged tables keep their `Arc` from `previous`, because
     /// callers detect changes by pointer comparison.
     pub(crate) fn updated_from(before: &Definitions, mut catalog: Catalog) -> Arc<Self> {
         for (id, table) in &mut catalog.tables {

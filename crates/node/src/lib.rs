@@ -4,16 +4,17 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | entry point | `node`: opens everything and implements [`atoll_ports::cluster`] |
-//! | background work | `copies`, `splits`, `purge`, `verify`, `cluster_coordinator` |
+//! | entry point | `node`: opens all components and implements [`atoll_ports::cluster`] |
+//! | background work | `replicas`, `splits`, `purge`, `verify`, `cluster_coordinator` |
 //! | transactions | `transaction` |
-//! | shared components | `context`, `publish`, `catalog`, `home`, `role`, `gates`, `deadlocks`, `sequences` |
+//! | shared components | `context`, `publish`, `catalog`, `home`, `role`, `table_locks`, `deadlocks`, `sequences` |
 //! | atomic commit | `coordinator` |
 //! | sites and replication | `sites`, `groups`, `leaderless`, `ownership` |
 //! | cluster protocol | `term`, [`minority`] |
 //!
-//! Invariants: sites are accessed only through [`atoll_ports::site`]. A commit is one durable write at one participant,
-//! or one durable decision that every participant follows.
+//! Invariants: sites are accessed only through [`atoll_ports::site`]. The commit point of a transaction is a single
+//! durable write. It is either the one-phase commit of the only participant with changes, or the decision record of
+//! two-phase commit.
 
 mod active_transactions;
 mod admission;

@@ -70,7 +70,7 @@ pub async fn check_fresh(home: &dyn Site) -> Result<()> {
     ))
 }
 
-/// Marks a data directory as belonging to a cluster node. `has_entered` is false while the node is still creating or
+/// Marks a data directory as belonging to a cluster node. `has_joined` is false while the node is still creating or
 /// joining the cluster.
 ///
 /// # Errors
@@ -82,8 +82,8 @@ pub async fn mark_as_member(home: &dyn Site, has_entered: bool) -> Result<()> {
     branch.commit().await.map(|_| ())
 }
 
-/// Returns true unless the node has yet to become a full member. A joining node can be stopped after it has received
-/// the catalog and before it becomes a voter.
+/// Returns true if the node has finished joining the cluster, or was never marked as a member. A joining node can be
+/// stopped after it has received the catalog and before it becomes a voter.
 ///
 /// # Errors
 /// Any error from reading the marker.

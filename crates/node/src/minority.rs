@@ -51,8 +51,8 @@ impl MinorityState {
         self.epoch
     }
 
-    /// Returns the time from which other nodes may have continued the term without this one. `None` if this node was
-    /// the coordinator, in which case they cannot have.
+    /// Returns the time from which other nodes may have continued the term without this node. Returns `None` if this
+    /// node was the coordinator, in which case the term cannot have continued.
     pub fn since(&self) -> Option<Instant> {
         self.since
     }
@@ -116,17 +116,17 @@ read and written.",
     )
 }
 
-/// Returns a stand-in for a site that is unreachable in minority mode.
+/// Returns a placeholder for a site that is unreachable in minority mode.
 pub fn unreachable_site(site: &Definition) -> Arc<dyn Site> {
     Arc::new(UnreachableSite(Some(site.clone())))
 }
 
-/// Returns a stand-in for the store of cluster-wide state, which is unavailable in minority mode.
+/// Returns a placeholder for the home site, which is unavailable in minority mode.
 pub fn unreachable_home() -> Arc<dyn Site> {
     Arc::new(UnreachableSite(None))
 }
 
-/// An unreachable site, or the unavailable store of cluster-wide state. All operations fail.
+/// A placeholder for an unreachable site, or for the home site (`None`). All operations fail.
 #[derive(Debug)]
 struct UnreachableSite(Option<Definition>);
 

@@ -1,5 +1,5 @@
-//! Finds the rows of a replica that do not belong to its fragment. The site finds them if it can. Otherwise they are
-//! checked row by row.
+//! Finds the rows of a replica that do not belong to its fragment. The site performs the check if it supports that.
+//! Otherwise this module checks the rows one by one.
 //!
 //! Invariant: a row's fragment is determined only by the table's definition and, for derived tables, by the location of
 //! the parent row in the same snapshot.

@@ -145,8 +145,8 @@ mod tests {
     use super::*;
     use atoll_model::{Column, SqlType};
 
-    /// A catalog from before time types had a precision can be read, and a column without a precision is written in the
-    /// old form.
+    /// Checks that a catalog from before time types had a precision can be read, and that a column without a precision
+    /// is written in the old form.
     #[test]
     fn time_columns_without_precision_keep_old_format() -> Result<()> {
         let read_list = |ty: serde_json::Value| {

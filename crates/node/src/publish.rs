@@ -66,7 +66,7 @@ pub(crate) fn notify_observers(node: &NodeContext) {
     }
 }
 
-/// Passes the catalog to the replicator, except in minority mode. That catalog hides unserved fragments, and
+/// Passes the catalog to the replicator, except in minority mode. The minority catalog hides unserved fragments, and
 /// replication needs the real one.
 fn replicate(node: &NodeContext, catalog: &Arc<Catalog>) {
     if let Some(replicator) = node.replicator.as_ref().filter(|_| node.role.minority.is_none()) {

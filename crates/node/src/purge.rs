@@ -24,7 +24,8 @@ pub(crate) async fn run(node: Weak<NodeContext>) {
         match purge_ready(&node).await {
             // The next coordinator reloads the list.
             Err(error) if error.kind() == CoordinatorChanged => {}
-            // Users of a site already report that it is down, and a node that is starting or stopping is not a problem.
+            // Log only at debug level. Statements that use the site already report that it is down, and a node that is
+            // starting or stopping is expected.
             Err(error) if matches!(error.kind(), SiteUnavailable | CannotConnectNow | AdminShutdown) => {
                 tracing::debug!(%error, "purge of dropped fragments is waiting for a site or node");
             }

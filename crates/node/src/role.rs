@@ -1,4 +1,4 @@
-//! The role of a node: standalone server, cluster coordinator, follower, or cut off from the majority.
+//! The role of a node: standalone server, cluster coordinator, follower, or a node in minority mode.
 //!
 //! Invariant: the role never changes. A new term starts a new [`Node`](crate::Node).
 
@@ -8,7 +8,7 @@ use atoll_model::Result;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 
-/// A node's place in its cluster.
+/// A node's role in its cluster.
 pub(crate) struct ClusterRole {
     /// The current term; `None` for a standalone server.
     pub(crate) term: Option<Arc<Term>>,
@@ -58,7 +58,8 @@ impl ClusterRole {
         if self.minority.is_some() { Err(no_majority_error()) } else { Ok(()) }
     }
 
-    /// Appends the other nodes' responses to a request to `local`, skipping nodes that do not respond.
+    /// Sends a request to the other nodes and appends their responses to `local`. Nodes that do not respond are
+    /// skipped.
     pub(crate) async fn gather_from_peers<T: DeserializeOwned>(
         &self,
         mut local: Vec<T>,

@@ -28,14 +28,14 @@ pub(crate) struct Route<'a> {
 }
 
 impl<'a> Route<'a> {
-    /// Returns the route for the fragment at position `at`, if it exists.
+    /// Returns the route for the fragment at `fragment_index`, if it exists.
     pub(crate) fn of(table: &'a Table, at: usize) -> Option<Route<'a>> {
         let Fragment { replicas, joining, lost, .. } = table.fragments.get(at)?;
         let images = match table.replication {
             // A replica group counts as one replica, because its site handles the quorum.
             Replication::All | Replication::Quorum => joining,
-            // Joining replicas catch up through replication. Rows go to [one](Route::at) replica, and definitions go to
-            // all.
+            // Joining replicas catch up through replication. Rows are written to one replica (see
+            // `Route::restrict_to`), and DDL is applied to all.
             Replication::Leaderless(_) => &NO_REPLICAS,
         };
         Some(Route { reads: replicas, locks: replicas, writes: replicas, images, is_lost: *lost })

@@ -45,7 +45,7 @@ pub(crate) fn same_values(a: &[Value], b: &[Value]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.matches(b))
 }
 
-/// Returns the change that turns the row `current` into `wanted`, if they differ.
+/// Returns the change that turns the row `current` into `desired`, if they differ.
 pub(crate) fn row_change(current: Option<Row>, wanted: Option<Row>) -> Option<RowChange> {
     match (current, wanted) {
         (None, None) => None,

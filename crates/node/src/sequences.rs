@@ -31,7 +31,7 @@ struct Position {
 
 struct Counter {
     position: Position,
-    /// Number of values from `position.next` on that can be returned without a write.
+    /// Number of values, starting at `position.next`, that can be returned without a write.
     leased: u64,
     lease: u64,
     /// True once the sequence's CREATE is committed.
@@ -199,7 +199,8 @@ impl Sequences {
         Ok(())
     }
 
-    /// Returns the last value allocated and true, or the first value to be allocated and false.
+    /// Returns `(value, true)` with the last value allocated. If there is none, returns `(value, false)` with the first
+    /// value to be allocated.
     pub(crate) async fn position(&self, sequence: &Arc<Sequence>, store: &dyn SequenceStore) -> Result<(i64, bool)> {
         let counter = self.counter(sequence, store).await?;
         let position = counter.lock().await.position;

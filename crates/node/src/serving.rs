@@ -21,7 +21,7 @@ pub(crate) struct ServingReplicas {
     role: Arc<ClusterRole>,
     /// Held exclusively while replicas start or stop serving, and shared by serializable commits.
     lock: tokio::sync::RwLock<()>,
-    /// Sites that were found to be down and whose replicas can be marked stale.
+    /// Sites that were detected as down and whose replicas can be marked stale.
     pub(crate) down: Mutex<BTreeSet<SiteId>>,
     /// Wakes the replica maintenance task.
     pub(crate) wake: Arc<Notify>,

@@ -25,9 +25,9 @@ const FENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The node's dependencies on its host process. Only the implementation of this trait refers to concrete engines.
 pub trait Environment: Send + Sync {
-    /// Opens a site. An embedded site is created on first use. A replica group is accessed through the coordinator,
-    /// which does not call this method for groups. `run` is this node's incarnation number, which is sent to sites on
-    /// other nodes.
+    /// Opens a site. An embedded site is created on first use. For a replica group, this returns a connection to the
+    /// cluster coordinator, so the coordinator itself does not call this method for groups. `incarnation` is this
+    /// node's incarnation number, which is sent to sites on other nodes.
     ///
     /// # Errors
     /// `SiteUnavailable`, `Io`, or any error that the engine reports.
@@ -68,8 +68,8 @@ pub trait Environment: Send + Sync {
         None
     }
 
-    /// Returns the state with which to run in minority mode, if the node cannot reach a majority. The node then
-    /// coordinates a term of its own and accesses only its local sites.
+    /// Returns the state with which to run in minority mode, if the node cannot reach a majority. The node then acts as
+    /// the coordinator of a single-node term and accesses only its local sites.
     fn minority_state(&self) -> Option<MinorityState> {
         None
     }
@@ -95,7 +95,7 @@ pub(crate) struct Sites {
     /// The open sites that are replica groups driven by this node.
     groups: RwLock<BTreeMap<SiteId, Arc<GroupSite>>>,
     pub(crate) ownership: Ownership,
-    /// Counts round-robin choices of a replica.
+    /// Round-robin counter for choosing a replica to read.
     turn: AtomicUsize,
 }
 
@@ -137,7 +137,8 @@ impl Sites {
         self.ownership.start(directory, cluster, home.clone(), self.links(), self.nodes().len()).await
     }
 
-    /// Returns the site that stores the node's metadata: the environment's if it provides one, and otherwise `first`.
+    /// Returns the site that stores the node's metadata: the environment's home site if it provides one, and otherwise
+    /// `default_site`.
     pub(crate) fn home(&self, first: &Definition) -> Result<Arc<dyn Site>> {
         self.environment.home().map_or_else(|| self.ensure(first), Ok)
     }
@@ -174,8 +175,8 @@ impl Sites {
         .await;
     }
 
-    /// Notifies all nodes that have sites, except `failed_node`, of the ended incarnations. Not all of them are members
-    /// of the term. An unreachable node is notified before this node uses it again.
+    /// Notifies all nodes that have sites, except `failed_node`, of the ended incarnations. This includes nodes that
+    /// are not members of the term. An unreachable node is notified before this node uses it again.
     pub(crate) async fn fence_nodes(&self, lost: FenceTarget, failed_node: NodeId) {
         let place =
             |open: &OpenSite| Some((open.definition.node().filter(|node| *node != failed_node)?, open.site.clone()));
@@ -210,7 +211,7 @@ impl Sites {
         };
         let nodes = self.nodes();
         if let Some(named) = options.get(Definition::NODE) {
-            if nodes.iter().any(|groups| groups.node.to_string() == *named) {
+            if nodes.iter().any(|info| info.node.to_string() == *named) {
                 return Ok(command);
             }
             let error = Error::new(ErrorKind::UndefinedObject, format!("node {named} does not exist"));

@@ -1,6 +1,6 @@
 //! The state with which a node starts.
 //!
-//! Invariant: identifiers derived from an incarnation number (transaction names and hidden keys) are allocated only
+//! Invariant: identifiers derived from an incarnation number (transaction names and hidden row IDs) are allocated only
 //! after that number is durable.
 
 use crate::coordinator::{self, History, RecoveredState};
@@ -13,20 +13,20 @@ use atoll_model::{Catalog, ClusterId, NodeId, Result};
 use atoll_ports::site::{BranchOptions, Site};
 use atoll_protocol::Incarnation;
 
-/// Number of low bits of a hidden key that one incarnation can use. The higher bits hold the incarnation number.
+/// Number of low bits of a hidden row ID that one incarnation can use. The higher bits hold the incarnation number.
 const ROW_ID_BITS: u32 = 40;
 
 pub(crate) struct StartupState {
     pub(crate) recovered: RecoveredState,
     pub(crate) catalog: Catalog,
     pub(crate) purges: Vec<Purge>,
-    /// The next hidden key.
+    /// The next hidden row ID.
     pub(crate) row_ids: i64,
 }
 
 impl StartupState {
-    /// Returns the startup state for minority mode. It reuses the node's last incarnation exclusively, so it continues
-    /// that incarnation's row IDs.
+    /// Returns the startup state for minority mode. The node reuses its last incarnation number, and so continues that
+    /// incarnation's row IDs.
     pub(crate) fn in_minority(state: &MinorityState) -> StartupState {
         let (cluster, me) = (state.cluster, state.me);
         let recovered =

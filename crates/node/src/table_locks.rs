@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Time that a wait lasts before the first deadlock check.
+/// Time that a transaction waits before the first deadlock check.
 const FIRST_CHECK_DELAY: Duration = Duration::from_millis(50);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

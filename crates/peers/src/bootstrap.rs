@@ -1,12 +1,12 @@
-//! Explicit bootstrap: nodes that start with a join list and an empty store wait until `atoll init` asks one of them to
-//! create the cluster.
+//! Explicit bootstrap: nodes that start with a join list and an empty store wait until `atoll init` requests that one
+//! of them create the cluster.
 //!
 //! The node that receives the request checks its own join list, because the caller's list may be shorter or its
-//! information outdated. The node with the lowest ID is the founder, so concurrent requests reach the same node, which
-//! accepts only the first.
+//! information outdated. The node with the lowest ID, the *founder*, creates the cluster. Concurrent requests therefore
+//! reach the same node, which accepts only the first.
 //!
-//! Invariant: a node creates a cluster on request only if it has been blank since its process started, and every node
-//! in its join list has reported during that time that it is blank too.
+//! Invariant: a node creates a cluster on request only if it has been blank (without consensus state) since its process
+//! started, and every node in its join list has reported during that time that it is blank too.
 
 use crate::marks::Marks;
 use crate::wire;
@@ -24,14 +24,15 @@ use tokio::sync::oneshot;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Allows for one survey at the node that receives the request and another at the founder.
+/// The timeout for a request to create a cluster. Allows for one status survey at the node that receives the request
+/// and another at the founder.
 const FOUND_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Serialize, Deserialize)]
 enum Request {
     /// The response is a [`Status`].
     Status,
-    /// The response is the result of [`request_founding`].
+    /// Creates the cluster. The response is the result of [`request_cluster_creation`].
     Found,
 }
 
@@ -149,7 +150,7 @@ pub struct Bootstrap {
     transport: Arc<dyn Transport>,
     marks: Arc<Marks>,
     is_ready: Box<dyn Fn() -> bool + Send + Sync>,
-    /// Open while [`Bootstrap::wait_for_init`] is awaited.
+    /// The channel that wakes [`Bootstrap::wait_for_init`]. Open while that call is awaited.
     waiter: Mutex<Option<oneshot::Sender<()>>>,
 }
 
@@ -173,7 +174,7 @@ impl Bootstrap {
         let (sender, receiver) = oneshot::channel();
         *self.waiter.lock() = Some(sender);
         if receiver.await.is_err() {
-            // A later call has taken over.
+            // A later call has replaced this one.
             std::future::pending::<()>().await;
         }
     }
@@ -234,7 +235,7 @@ impl RpcHandler for Bootstrap {
 mod tests {
     use super::*;
 
-    /// `None` stands for a node that does not respond.
+    /// Builds a survey. `None` stands for a node that does not respond.
     fn survey(nodes: &[(u16, Option<State>)]) -> Survey {
         let entry = |(at, (node, state)): (usize, &(u16, Option<State>))| {
             let address = format!("host{at}:7433");

@@ -80,7 +80,7 @@ pub struct NodeInfo {
     /// The failure detector's verdict: `alive`, `suspect`, `down` or `left`.
     pub state: &'static str,
     /// The epoch in which the node is the coordinator, which manages cross-node locks, recovery and backfills. `None`
-    /// if it is not the coordinator.
+    /// if the node is not the coordinator.
     pub coordinates: Option<u64>,
     /// True if the node is the Raft leader of the replicated catalog.
     pub leads: bool,

@@ -51,11 +51,11 @@ pub trait LeaderlessStore: Send + Sync {
     /// Purges log entries and tombstones. Returns false if some tombstones remain for a later call.
     async fn collect_garbage(&self, at: &Replica, bounds: &GcBounds) -> Result<bool>;
 
-    /// Marks a replica as void.
+    /// Marks a replica as invalid.
     async fn mark_void(&self, at: &Replica) -> Result<()>;
 
-    /// Marks a replica as void and empties it, for a backfill from a replica with the clock `source`. Writes that only
-    /// this replica had become lost updates.
+    /// Marks a replica as invalid and empties it, for a backfill from a replica with the clock `source`. Writes that
+    /// only this replica had become lost updates.
     async fn clear(&self, at: &Replica, source: &Clock) -> Result<()>;
 
     /// Deletes all data of a stand-in.
@@ -68,13 +68,14 @@ pub trait LeaderlessStore: Send + Sync {
     /// Returns true if a stale replica has local writes that it can preserve by catching up from `source`.
     fn can_resume(&self, at: &Replica, source: &ReplicaProgress) -> Result<bool>;
 
-    /// Marks a stale replica as valid after it has caught up in this way.
+    /// Marks a stale replica as valid after it has caught up without being emptied. See
+    /// [`LeaderlessStore::can_resume`].
     async fn mark_valid(&self, at: &Replica) -> Result<()>;
 
-    /// Starts a transfer of all rows of a replica, even if it is void.
+    /// Starts a transfer of all rows of a replica, even if it is invalid.
     fn send_stale(&self, at: &Replica) -> Result<(TransferHeader, TransferChunks)>;
 
-    /// Declares a void replica complete with the rows that it has.
+    /// Declares an invalid replica complete with the rows that it has.
     async fn accept_loss(&self, at: &Replica) -> Result<()>;
 
     /// Returns the next batch of a replica's request records after the key `after`, which is initially empty. Returns
@@ -91,7 +92,7 @@ pub trait LeaderlessStore: Send + Sync {
     fn losses(&self, at: &Replica) -> Result<LostUpdateIter>;
 
     /// Deletes a site's expired request and lost-update records, and all such records of tables not in `tables`.
-    /// `shared` holds, for each replica on the site, the time up to which all other replicas have its data.
+    /// `replicated_until` holds, for each replica on the site, the time up to which all other replicas have its data.
     async fn expire(&self, site: SiteId, tables: &[RelationId], shared: &HashMap<FragmentId, u64>) -> Result<()>;
 }
 
@@ -144,7 +145,8 @@ impl SessionClock {
         self.lock_state().seen.get(&fragment).cloned().unwrap_or_default()
     }
 
-    /// Records that the session has observed `clock`. `at` is a replica that covers it, if known.
+    /// Records that the session has observed `clock`. `covering_site` is the site of a replica that covers it, if
+    /// known.
     pub fn observe(&self, fragment: FragmentId, clock: &Clock, at: Option<SiteId>) {
         let mut state = self.lock_state();
         let seen = state.seen.entry(fragment).or_default();

@@ -39,7 +39,7 @@ pub trait ObjectStore: Send + Sync {
     /// `Io`, `SiteUnavailable`.
     async fn remove(&self, name: &str) -> Result<()>;
 
-    /// Lists all objects, including the remains of cancelled writes.
+    /// Lists all objects, including partial ones left by cancelled writes.
     fn list(&self) -> BoxStream<'static, Result<ObjectEntry>>;
 }
 

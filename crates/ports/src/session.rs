@@ -1,9 +1,9 @@
 //! The interface between the listeners (wire protocol, HTTP) and the SQL engine: a [`Database`] that opens
 //! [`Session`]s.
 //!
-//! Transactions follow PostgreSQL's rules. Without an explicit `BEGIN`, the statements between two [`Session::sync`]
+//! Transactions follow PostgreSQL's rules. Without an explicit BEGIN, the statements between two [`Session::sync`]
 //! calls form an implicit transaction, which `sync` commits if none failed and rolls back otherwise. After an error in
-//! an explicit transaction, every statement except `ROLLBACK`, `ROLLBACK TO` and `COMMIT_TIMEOUT` fails with 25P02.
+//! an explicit transaction, every statement except ROLLBACK, ROLLBACK TO and COMMIT fails with 25P02.
 
 use crate::cluster::ReplicaAccess;
 use crate::objects::ObjectStore;

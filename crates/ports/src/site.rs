@@ -129,8 +129,8 @@ pub trait Site: Send + Sync + fmt::Debug {
     /// `SiteUnavailable`.
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>>;
 
-    /// Reads the committed row with `key` in a transaction of its own. Columns whose positions are not in `wanted` may
-    /// be returned as NULL.
+    /// Reads the committed row with `key` in a transaction of its own. Columns whose positions are not in the
+    /// projection may be returned as NULL.
     ///
     /// # Errors
     /// As [`Branch::get`].
@@ -247,7 +247,7 @@ pub trait Site: Send + Sync + fmt::Debug {
     /// incarnations.
     ///
     /// # Errors
-    /// `SiteUnavailable`, in which case some of them may still be able to commit.
+    /// `SiteUnavailable`, in which case some of these incarnations may still be able to commit.
     async fn fence_incarnations(&self, _target: FenceTarget) -> Result<()> {
         Ok(())
     }
@@ -266,7 +266,7 @@ pub trait Site: Send + Sync + fmt::Debug {
     /// # Errors
     /// `InsufficientPrivilege`, or `SiteUnavailable`, after which the marker may have been replaced.
     async fn swap_mark(&self, _name: &str, _old: Option<&str>, _new: &str) -> Result<bool> {
-        Err(Error::unsupported("ownership marks are not supported by this site engine"))
+        Err(Error::unsupported("ownership markers are not supported by this site engine"))
     }
 }
 
@@ -415,6 +415,6 @@ pub struct FragmentStatistics {
     pub rows: u64,
     /// The size of the rows in bytes, excluding index entries.
     pub bytes: u64,
-    /// A counter that increases with every commit that writes to the fragment. Equal values imply equal contents.
+    /// A number that increases with every commit that writes to the fragment. Equal values imply equal contents.
     pub modifications: u64,
 }

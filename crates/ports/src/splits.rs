@@ -1,7 +1,7 @@
 //! Online splitting, merging and salting of fragments, and the load statistics that drive them.
 //!
-//! Invariant: these operations never change a table's contents. Once started, they continue if the caller goes away and
-//! resume after a crash.
+//! Invariant: these operations never change a table's contents. Once started, they continue if the caller disconnects,
+//! and they resume after a crash.
 
 use atoll_macros::dyn_async;
 use atoll_model::{FragmentId, RepartitionOp, Result, Value};

@@ -30,8 +30,8 @@ const STREAM_BUFFER_MESSAGES: usize = 16;
 /// The maximum size of a message that another node relays, including the relay's header.
 pub const MAX_RELAYED_BYTES: usize = MAX_MESSAGE_BYTES + (4 << 10);
 
-/// Checks the size of a request or response against [`MAX_MESSAGE_BYTES`]. Every transport must call this. [`Outgoing::send`]
-/// performs its own check.
+/// Checks the size of a request or response against [`MAX_MESSAGE_BYTES`]. Every transport must call this.
+/// [`Outgoing::send`] performs its own check.
 ///
 /// # Errors
 /// `ProgramLimit`.
@@ -138,8 +138,8 @@ impl RpcError {
         RpcError::NoResponse(unavailable(format!("node at {address} did not respond: {reason}")))
     }
 
-    /// Converts the failure to a client error. If the request was a write, the caller must mark a [`RpcError::NoResponse`] as
-    /// indeterminate.
+    /// Converts the failure to a client error. If the request was a write, the caller must mark a
+    /// [`RpcError::NoResponse`] as indeterminate.
     pub fn error(self) -> Error {
         match self {
             RpcError::Unreachable(error)
@@ -177,8 +177,8 @@ pub trait Transport: Send + Sync + fmt::Debug {
     /// [`RpcError::Unreachable`] or [`RpcError::ConnectionRefused`]. Other errors are delivered on the stream.
     async fn open_stream(&self, address: &str, service: Service, opening: Bytes) -> Result<RpcStream, RpcError>;
 
-    /// Immediately fails all pending calls and streams to `address` with [`RpcError::NoResponse`]. Used when the node is known
-    /// not to respond anymore.
+    /// Immediately fails all pending calls and streams to `address` with [`RpcError::NoResponse`]. Used when the node
+    /// is known not to respond anymore.
     fn fail_pending(&self, address: &str) {
         let _ = address;
     }

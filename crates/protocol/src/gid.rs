@@ -1,11 +1,11 @@
 //! Names of distributed transactions and their branches, as used for prepared transactions at the sites.
 //!
-//! A transaction is named `atoll_<cluster>_<node>-<run>_<sequence>`. The parts are the cluster ID in 16 hexadecimal
-//! digits, the coordinating node and its incarnation number, and a counter that restarts with each incarnation. Names
-//! are unique, provided that the incarnation number is durable before it is used.
+//! A transaction is named `atoll_<cluster>_<node>-<incarnation>_<sequence>`. The parts are the cluster ID in 16
+//! hexadecimal digits, the coordinating node and its incarnation number, and a counter that restarts with each
+//! incarnation. Names are unique, provided that the incarnation number is durable before it is used.
 //!
 //! A branch name ([`Gid`]) appends `_<participant>`, because the databases of one PostgreSQL server share a namespace
-//! for prepared transactions. If a participant stores the decision instead of the coordinator's log, `_<decider>` is
+//! for prepared transactions. If a participant stores the decision instead of the coordinator's log, `_<ledger>` is
 //! appended too, so that recovery can find the decision from the name.
 //!
 //! Invariant: [`FromStr`] accepts exactly what [`Display`](fmt::Display) writes. A transaction prepared by another

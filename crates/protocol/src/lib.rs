@@ -31,11 +31,11 @@
 //! * `Enter`, `Applied` and `Withdraw` from a commit go to the snapshot state machine, and its `Admit` goes back to the
 //!   commit.
 //! * A client response with pending participants becomes `Overdue` for the snapshot state machine.
-//! * `Sweep` goes to recovery, and recovery's `Settled` goes to the snapshot state machine.
+//! * `Sweep` goes to recovery, and recovery's `Resolved` goes to the snapshot state machine.
 //!
 //! # Assumptions
 //!
-//! 1. `Prepared`, `Committed` and `LoggedEntry` are reported only when they are *durable*. On MySQL this requires
+//! 1. `Prepared`, `Committed` and `Logged` are reported only when they are *durable*. On MySQL this requires
 //!    `innodb_flush_log_at_trx_commit = 1`. PostgreSQL flushes `PREPARE TRANSACTION` and `COMMIT PREPARED` regardless
 //!    of `synchronous_commit`.
 //! 2. `Committed` is reported only when the transaction is visible to every later snapshot.
@@ -54,9 +54,10 @@
 //! 8. When a decision log or ledger reports that a decision is not recorded, that result is final.
 //! 9. The clock behind [`Time`] keeps running while the process or machine is suspended (`CLOCK_BOOTTIME`). Its rate is
 //!    within [`election::holder::Options::skew`] of real time.
-//! 10. The holder's register is replicated by applying proposals with [`election::holder::Register::compare_and_set`] in the
-//!     same order on every node. Every resource that a holder changes checks an [`election::Fence`] that is stored with
-//!     it. A new holder first gets its epoch admitted by the fences of all resources that it will read or change.
+//! 10. The holder's register is replicated by applying proposals with [`election::holder::Register::compare_and_set`]
+//!     in the same order on every node. Every resource that a holder changes checks an [`election::Fence`] that is
+//!     stored with it. A new holder first gets its epoch admitted by the fences of all resources that it will read or
+//!     change.
 //!
 //! | | PostgreSQL | MySQL, MariaDB |
 //! |---|---|---|

@@ -9,8 +9,8 @@
 //! arrive in order. After a node disconnects, call [`LockServer::remove_node`] once the node can no longer act on its
 //! locks.
 //!
-//! Each lock carries a number: the greatest value that any holder passed when releasing it (like the value block of the
-//! VMS lock manager).
+//! Each lock carries a *lock value*: the greatest number that any holder passed when releasing it (like the value block
+//! of the VMS lock manager).
 //!
 //! Invariants: two nodes never hold conflicting locks on the same resource. Requests are granted in FIFO order.
 
@@ -31,7 +31,7 @@ pub enum Mode {
 /// A message from the lock server to a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum LockNotification<R> {
-    /// The lock is granted in this mode, with its number.
+    /// The lock is granted in this mode, with this lock value.
     Granted(R, Mode, u64),
     /// The node must downgrade the lock to at most this mode as soon as possible.
     Recalled(R, Option<Mode>),
@@ -87,8 +87,8 @@ impl<R: Copy + Ord> LockServer<R> {
         self.grant_waiters(resource)
     }
 
-    /// Handles a node's downgrade of a lock to `keep`, where `None` releases it. `number` is the node's greatest value
-    /// for the lock. Returns the messages to send.
+    /// Handles a node's downgrade of a lock to `retained_mode`, where `None` releases it. `value` is the node's
+    /// greatest lock value. Returns the messages to send.
     pub fn downgrade(
         &mut self,
         node: Incarnation,
@@ -224,7 +224,7 @@ pub enum AcquireResult {
     Pending,
 }
 
-/// The mode that a node retains after a recall, and the lock's number to send back.
+/// The mode that a node retains after a recall, and the lock value to send back.
 pub type LockDowngrade = (Option<Mode>, u64);
 
 impl<R> Default for LockCache<R> {
@@ -300,12 +300,12 @@ impl<R: Copy + Eq + Hash> LockCache<R> {
         self.locks.get(&resource).and_then(|entry| entry.held)
     }
 
-    /// Returns the greatest known number of a lock.
+    /// Returns the greatest lock value that this node has received or set.
     pub fn number(&self, resource: R) -> u64 {
         self.locks.get(&resource).map_or(0, |entry| entry.number)
     }
 
-    /// Raises the number that is sent to the lock server when the lock is given up.
+    /// Raises the lock value that is sent to the lock server when the lock is released or downgraded.
     pub fn raise_number(&mut self, resource: R, number: u64) {
         let entry = self.locks.entry(resource).or_default();
         entry.number = entry.number.max(number);

@@ -87,7 +87,7 @@ pub struct Conflict(pub NodeId);
 pub struct MarkTable {
     me: NodeId,
     phase: Phase,
-    /// The history of this store. The entry for this node in `known` is ahead of it if the store is stale.
+    /// The history of this store. If the store is stale, this node's entry in `latest` is ahead of it.
     own: History,
     known: Histories,
 }
@@ -171,15 +171,15 @@ impl MarkTable {
         self.own = History { generation: index.max(self.generation() + 1), runs: vec![] };
     }
 
-    /// Makes a joining store stale if the generation has advanced beyond `stored`, its value at startup. The store is
-    /// then a backup taken during a join that has since completed.
+    /// Makes a joining store stale if the generation has advanced beyond `startup_generation`. The store is then a
+    /// backup taken during a join that has since completed.
     pub fn abandon_join_if_superseded(&mut self, stored: u64) {
         if self.phase == Phase::Joining && self.generation() > stored {
             self.phase = Phase::Trusted;
         }
     }
 
-    /// Records that the catalog relies on no stale replica in this store.
+    /// Records that the catalog no longer lists any stale replica in this store as serving.
     pub fn mark_rebuilt(&mut self) {
         self.phase = Phase::Trusted;
     }

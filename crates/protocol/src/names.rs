@@ -29,6 +29,6 @@ impl Default for ParticipantNames {
 
 impl fmt::Debug for ParticipantNames {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Names")
+        f.write_str("ParticipantNames")
     }
 }

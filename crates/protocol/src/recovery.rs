@@ -7,7 +7,7 @@
 //! | this incarnation, transaction still active | | leave it to its coordinator |
 //! | this incarnation, transaction finished | | abort, because a commit finishes only after it is applied everywhere |
 //! | an earlier incarnation of this node, or a dead incarnation of another node | in the log | commit |
-//! | same | in the ledger named by the branch | query the ledger |
+//! | same | in the ledger (a participant's decision table) named by the branch | query the ledger |
 //! | same | none | abort (presumed abort) |
 //! | another node, or a later incarnation of this node | | leave it |
 //!
@@ -20,7 +20,7 @@
 //! polled every [`Options::sweep_interval`], because a dead coordinator's prepare may be executed late.
 //!
 //! A decision is deleted once each of its participants has been listed without the branch, in a round that *started*
-//! after the decision became known. The result of an older round may predate the branch.
+//! after recovery obtained the decision. The result of an older round may predate the branch.
 //!
 //! Invariants: a branch is never aborted if its transaction has, or may still get, a commit decision. Branches of other
 //! clusters are never touched.
@@ -498,7 +498,8 @@ impl Site {
         Site { round: 0, state, failures: 0, resolved: false, outdated: false, rerun: false, seen: vec![] }
     }
 
-    /// Moves the next round forward to `at`, or to the end of the current round. A failing site retains its backoff.
+    /// Moves the next round forward to `start_at`, or to the end of the current round. A failing site retains its
+    /// backoff.
     fn expedite(&mut self, at: Time) {
         match &mut self.state {
             State::Idle { until } if self.failures == 0 => *until = at.min(*until),
@@ -537,11 +538,11 @@ impl fmt::Display for Effect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Effect::List { participant, round } => write!(f, "list {participant} round {round}"),
-            Effect::QueryLedger(gid) => write!(f, "ask about {gid}"),
+            Effect::QueryLedger(gid) => write!(f, "query ledger for {gid}"),
             Effect::Commit(gid) => write!(f, "commit {gid}"),
             Effect::Abort(gid) => write!(f, "abort {gid}"),
-            Effect::Resolved(p) => write!(f, "settled {p}"),
-            Effect::DeleteDecision(decision) => write!(f, "forget {}", decision.transaction),
+            Effect::Resolved(p) => write!(f, "resolved {p}"),
+            Effect::DeleteDecision(decision) => write!(f, "delete decision {}", decision.transaction),
         }
     }
 }

@@ -327,7 +327,7 @@ impl SnapshotCoordinator {
             && (reader.barrier_ticket.is_none() || self.is_quiet(reader))
     }
 
-    /// Returns true if no window is open and no earlier commit is waiting, for a reader that blocks commits.
+    /// Returns true if no window is open and no earlier commit is waiting. Applies to a reader that blocks commits.
     fn is_quiet(&self, reader: &Reader) -> bool {
         let before = |ticket: u64| reader.barrier_ticket.is_some_and(|gate| ticket < gate);
         let earlier = |w: &Window| w.ticket.is_some_and(before) && w.overlaps(&reader.participants);
@@ -373,7 +373,12 @@ impl fmt::Display for Effect {
         match self {
             Effect::Admit(id) => write!(f, "admit {id}"),
             Effect::Open { reader, attempt, blocks_commits } => {
-                write!(f, "open {} attempt {attempt}{}", reader.0, if *blocks_commits { " at the gate" } else { "" })
+                write!(
+                    f,
+                    "open {} attempt {attempt}{}",
+                    reader.0,
+                    if *blocks_commits { " blocking commits" } else { "" }
+                )
             }
             Effect::Use(reader) => write!(f, "use {}", reader.0),
             Effect::Fail(reader, error) => write!(f, "fail {} {} {error}", reader.0, error.kind().sqlstate()),

@@ -1,10 +1,10 @@
 //! The membership view of a term (Birman, Joseph, 1987): the set of nodes that run transactions in it.
 //!
 //! One node manages the view. A joining node may start once all current members have acknowledged a view that includes
-//! it. A silent node is considered lost once its lease must have expired. It is then fenced, and all members are
-//! notified so that they stop accepting its messages. Only after that are its resources released.
+//! it. A node that sends no heartbeats is considered lost once its lease must have expired. It is then fenced, and all
+//! members are notified so that they stop accepting its messages. Only after that are its resources released.
 //!
-//! Invariants: every active node is known to all other active nodes, so that each can be queried for its work in
+//! Invariants: every active node is in the view of all other active nodes, so that each can be queried for its work in
 //! progress. A lost node's resources are not reassigned until no member accepts its messages.
 
 use crate::gid::Incarnation;
@@ -294,7 +294,7 @@ mod tests {
         assert_eq!(view.step(Time(20), Input::Left(restarted)), [Effect::Fence(restarted)]);
         assert_eq!(view.step(Time(30), Input::Fenced(restarted)), [Effect::Broadcast]);
         assert_eq!(view.step(Time(40), Input::Acknowledged(A, 5)), []);
-        assert_eq!(view.step(Time(50), Input::Acknowledged(C, 5)), [], "B may still decide");
+        assert_eq!(view.step(Time(50), Input::Acknowledged(C, 5)), [], "B may still record decisions");
         assert_eq!(view.step(Time(60), Input::Fenced(B)), [Effect::Broadcast]);
         assert_eq!(view.step(Time(70), Input::Acknowledged(A, 6)), []);
         assert_eq!(view.step(Time(80), Input::Acknowledged(C, 6)), [Effect::Removed(B), Effect::Removed(restarted)]);

@@ -5,9 +5,9 @@
 //! - A committed batch never changes and is in every log that is adopted later.
 //! - Only committed batches are applied.
 //! - A member accepts requests only from the epoch that it promised.
-//! - Logs match.
+//! - Each member's log is a prefix of the log of the driver that wrote its last batch.
 //!
-//! After the faults stop, the group must commit and reach the wanted configuration, and each member must be a voter
+//! After the faults stop, the group must commit and reach the target configuration, and each member must be a voter
 //! that has applied and trimmed the whole log.
 //!
 //! See [`explore`] for how to replay a run.

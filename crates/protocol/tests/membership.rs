@@ -74,7 +74,7 @@ fn a_tenth_of_the_messages_is_lost() -> TestResult {
     let ExplorationResult { total, runs, .. } = run("a_tenth_of_the_messages_is_lost", |_| (size, faults))?;
     let hours = runs as f64 * size.nodes as f64;
     println!(
-        "wrongly suspected: {:.2} per node and hour, down: {}",
+        "wrongly suspected: {:.2} per node-hour, down: {}",
         total.wrongly_suspected as f64 / hours,
         total.wrongly_down
     );

@@ -1,9 +1,10 @@
 //! Atoll's query layer: binder, router, localization, optimizer rules, DML and EXPLAIN. This is the only crate that
 //! depends on DataFusion.
 //!
-//! [`SqlEngine`] is the entry point for the listeners. There are three execution paths. A *keyed* statement runs
-//! directly against storage. Any other query goes through DataFusion (bind, localize, reduce, execute). DML computes
-//! row images with DataFusion and writes them in a transaction. All other statements change the catalog.
+//! [`SqlEngine`] is the entry point for the listeners. There are three execution paths. A *keyed* statement, which
+//! finds its rows by key, runs directly against storage. Any other query goes through DataFusion (bind, localize,
+//! reduce, execute). DML computes row images with DataFusion and writes them in a transaction. All other statements
+//! change the catalog.
 
 mod broker;
 mod clock;

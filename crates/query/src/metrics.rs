@@ -1,4 +1,5 @@
-//! Query engine metrics: statements by the number of fragments that they accessed, and executions of small plans.
+//! Query engine metrics: statements by the number of fragments that they accessed, and executions of small plans (the
+//! fast path for queries over few rows).
 
 use ::metrics::{Counter, counter, describe_counter};
 use std::sync::OnceLock;
@@ -26,7 +27,10 @@ pub(crate) fn record_small_plan(answered: bool) {
     const NAME: &str = "atoll_small_plans_total";
     static COUNTERS: OnceLock<[Counter; 2]> = OnceLock::new();
     let counters = COUNTERS.get_or_init(|| {
-        describe_counter!(NAME, "Queries started without the planner, by whether they completed without it");
+        describe_counter!(
+            NAME,
+            "Queries started on the fast path that bypasses the planner, by whether they completed on it"
+        );
         ["gave_up", "answered"].map(|outcome| counter!(NAME, "outcome" => outcome))
     });
     counters[usize::from(answered)].increment(1);

@@ -52,7 +52,7 @@ pub(crate) fn cast_to_sql_type(column: &ArrayRef, ty: &SqlType) -> Result<ArrayR
     if *column.data_type() == target || matches!(ty, SqlType::Array(_)) {
         return Ok(column.clone());
     }
-    // `safe` would turn values that cannot be cast into NULL.
+    // With `safe: true`, values that cannot be cast would become NULL instead of raising an error.
     let options = CastOptions { safe: false, ..CastOptions::default() };
     cast_with_options(column, &target, &options)
         .map_err(|e| Error::new(ErrorKind::CannotCoerce, format!("cannot read {} as {ty}: {e}", column.data_type())))

@@ -1,8 +1,8 @@
 //! The timestamp oracle of a standalone server. A timestamp is microseconds since the Unix epoch, or the previous
 //! timestamp plus one if the wall clock is behind.
 //!
-//! Invariant: a timestamp is issued only after a limit above it is durable, and a restart resumes at that limit.
-//! Timestamps therefore always increase, despite crashes and wall clock changes.
+//! Invariant: a timestamp is issued only after a higher upper bound (the limit) is durable, and a restart resumes at
+//! that limit. Timestamps therefore always increase, despite crashes and wall clock changes.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -21,7 +21,7 @@ const LEASE_MICROS: u64 = 10_000_000;
 /// Issues increasing timestamps.
 pub struct Clock {
     store: Arc<Store>,
-    /// Loaded from the store on first use.
+    /// The reserved range of timestamps, loaded from the store on first use.
     lease: Mutex<Option<Lease>>,
 }
 

@@ -1,4 +1,5 @@
-//! The identity of a data directory, which distinguishes a restart from the start of a copy.
+//! The identity of a data directory, which distinguishes a restarted server from one that was started on a copy of the
+//! directory.
 //!
 //! Invariant: two directories that are in use at the same time have different identities. The identity of one directory
 //! may change, for example at a reboot, which only delays its takeover of external sites.
@@ -9,7 +10,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::LazyLock;
 
-/// The boot ID differs between machines and between boots, so it also distinguishes clones of a whole disk.
+/// The file that holds the boot ID. The ID differs between machines and between boots, so it also distinguishes clones
+/// of a whole disk.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The fallback identity on systems without a boot ID. Every start then counts as a different directory.

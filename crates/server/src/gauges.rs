@@ -1,6 +1,7 @@
 //! The gauges of the store, the transactions and the tables, for standalone servers and cluster nodes alike.
 //!
-//! Invariant: the gauges of the store do not depend on the cluster. A node whose disk is full may have left it.
+//! Invariant: the gauges of the store do not depend on the cluster, because a node whose disk is full may have left the
+//! cluster.
 
 use atoll_front::TableMetrics;
 use atoll_model::Table;
@@ -15,7 +16,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of tables that get their own metric series.
 const MAX_TABLES: usize = 200;
 
-/// Counts the open transactions of this process.
+/// A function that counts the open transactions of this process.
 pub type TransactionCounter = Box<dyn Fn() -> usize + Send>;
 
 /// Updates the gauges of the store and of the transactions until the store is dropped.

@@ -92,7 +92,7 @@ impl RunningServer {
         matches!(&self.backend, Backend::Member(member) if member.is_waiting())
     }
 
-    /// Returns when the server is no longer [waiting](Self::is_waiting), or fails if it cannot start.
+    /// Waits until the server is no longer [waiting](Self::is_waiting) to join a cluster. Fails if it cannot start.
     pub async fn until_started(&mut self) -> Result<(), StartError> {
         if let Backend::Member(member) = &mut self.backend {
             member.until_started().await?;
@@ -127,8 +127,8 @@ impl RunningServer {
     }
 }
 
-/// The `Environment` of a standalone server, which opens embedded and external sites. The number is the identity of the
-/// data directory.
+/// The `Environment` of a standalone server, which opens embedded and external sites. The last field is the identity of
+/// the data directory.
 struct StandaloneEnvironment(Arc<EmbeddedEngine>, Arc<Replicator>, u64);
 
 impl Environment for StandaloneEnvironment {

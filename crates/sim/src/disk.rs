@@ -50,7 +50,7 @@ impl Disk {
         !self.unsynced.is_empty()
     }
 
-    /// Completes a sync of the writes up to number `through`.
+    /// Completes a sync of all writes up to and including write number `last_write`.
     pub(crate) fn synced(&mut self, through: u64) {
         for write in std::mem::take(&mut self.unsynced) {
             if write.number > through || write.sync_failed {
@@ -63,7 +63,7 @@ impl Disk {
         }
     }
 
-    /// Fails a sync of the writes up to number `through`.
+    /// Fails a sync of all writes up to and including write number `last_write`.
     pub(crate) fn sync_failed(&mut self, through: u64) {
         self.unsynced.iter_mut().filter(|write| write.number <= through).for_each(|write| write.sync_failed = true);
     }

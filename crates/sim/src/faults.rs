@@ -17,7 +17,7 @@ pub struct FaultSchedule {
 }
 
 impl FaultSchedule {
-    /// Returns the time until the next occurrence, uniformly distributed between zero and twice `every`.
+    /// Returns the time until the next occurrence, uniformly distributed between zero and twice `mean_interval`.
     pub(crate) fn next_interval(&self, rng: &mut Rng) -> Duration {
         Duration::from_micros(rng.between(0, micros(self.every).saturating_mul(2)))
     }
@@ -93,7 +93,7 @@ impl Faults {
         }
     }
 
-    /// Returns the configuration that remains after healing.
+    /// Returns the configuration without crashes, pauses, cuts and sync failures.
     pub(crate) fn healed(self) -> Faults {
         Faults { crashes: None, pauses: None, cuts: None, sync_failures: 0, ..self }
     }

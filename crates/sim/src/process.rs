@@ -61,9 +61,9 @@ pub enum Event<M, C> {
     Refused(NodeId, M),
     /// A local client sent a command.
     Command(C),
-    /// All writes made before this sync was requested are durable.
+    /// The sync with this number completed. All writes made before it was requested are durable.
     Synced(u64),
-    /// The sync failed, so the writes may or may not be durable.
+    /// The sync with this number failed, so the writes may or may not be durable.
     SyncFailed(u64),
     /// The requested wake-up time has been reached.
     Alarm,
@@ -76,7 +76,8 @@ pub enum Effect<M, R> {
     Send(NodeId, M),
     /// Write a record under a name, replacing the previous one.
     Write(String, Vec<u8>),
-    /// Make all writes so far durable. Responses: `Synced` or `SyncFailed`, with the same number.
+    /// Make all writes so far durable. The process later receives [`Event::Synced`] or [`Event::SyncFailed`] with the
+    /// same number.
     Sync(u64),
     /// Report an observable output to the test.
     Report(R),

@@ -2,7 +2,7 @@
 //!
 //! By default the seeds are the same in every execution, so a failure is caused by the latest code change.
 //! `ATOLL_SIM_SECONDS` sets the minimum duration of each test and switches to random seeds. A test that requires a
-//! minimum amount of activity continues until it is reached. `ATOLL_SIM_SEED=N` runs and traces a single seed.
+//! minimum amount of activity runs until it has had that much. `ATOLL_SIM_SEED=N` runs and traces a single seed.
 
 use crate::Rng;
 use std::fmt::Debug;
@@ -79,7 +79,7 @@ impl Campaign<'_> {
     }
 }
 
-/// Runs seeds until the time budget is used and `enough` accepts the summed statistics.
+/// Runs seeds until the time budget is used and `is_enough` accepts the summed statistics.
 ///
 /// # Errors
 /// Fails if a run fails or panics. The message includes the command that replays the run.

@@ -1,8 +1,8 @@
 //! The simulator's driver for [`atoll_protocol::timestamp`]. Every node is a client, and the first nodes are also
 //! servers.
 //!
-//! Server i runs on node i. Its limit is the only record on its disk, and also serves as the number of the sync that
-//! makes it durable.
+//! Server `i` runs on node `i`. The only record on its disk is its limit, the upper bound of the timestamps that it has
+//! reserved. The limit also serves as the number of the sync that makes it durable.
 
 use crate::process::{Boot, Effect, EffectOf, Event, EventOf, Process};
 use atoll_model::{NodeId, Result, Timestamp};
@@ -10,7 +10,7 @@ use atoll_protocol::Time;
 use atoll_protocol::timestamp::{Client, Reply, Request, Server, ServerCount, ServerId, WaiterId, client, server};
 use std::fmt;
 
-/// The name of the disk record that stores the limit.
+/// The name of the disk record that stores a server's limit, the upper bound of its reserved timestamps.
 pub const LIMIT: &str = "limit";
 
 /// The configuration of a node.
@@ -155,16 +155,16 @@ impl fmt::Display for Message {
 
 impl fmt::Display for RequestTimestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ask {}", self.0.0)
+        write!(f, "request {}", self.0.0)
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Report::Requested(waiter) => write!(f, "asked {}", waiter.0),
-            Report::Completed(waiter, Ok(timestamp)) => write!(f, "answered {} {timestamp}", waiter.0),
-            Report::Completed(waiter, Err(error)) => write!(f, "answered {} {error}", waiter.0),
+            Report::Requested(waiter) => write!(f, "requested {}", waiter.0),
+            Report::Completed(waiter, Ok(timestamp)) => write!(f, "completed {} {timestamp}", waiter.0),
+            Report::Completed(waiter, Err(error)) => write!(f, "failed {} {error}", waiter.0),
         }
     }
 }

@@ -54,7 +54,7 @@ impl std::ops::AddAssign for Counts {
     }
 }
 
-/// A simulated cluster of processes.
+/// A simulated cluster of processes, with their network, disks and clocks.
 pub struct World<P: Process> {
     now: SimTime,
     rng: Rng,
@@ -73,7 +73,7 @@ pub struct World<P: Process> {
 struct Node<P: Process> {
     settings: P::Settings,
     disk: Disk,
-    /// The incarnation number.
+    /// The number of the node's current or most recent incarnation.
     run: u32,
     running: Option<Running<P>>,
     paused_until: SimTime,
@@ -294,7 +294,7 @@ impl<P: Process> World<P> {
         self.dispatch(to, Event::Message(from.node, message));
     }
 
-    /// Drops a message to a stopped node. In half of the cases, the sending incarnation is notified.
+    /// Drops a message to a stopped node. In half of the cases, the sending incarnation receives [`Event::Refused`].
     fn refuse(&mut self, from: Incarnation, to: NodeId, message: P::Message) {
         self.counts.lost += 1;
         if self.rng.chance(500)
@@ -313,8 +313,8 @@ impl<P: Process> World<P> {
             return self.schedule(rest, EventKind::Event(id, run, event));
         }
         if matches!(event, Event::Alarm) {
-            // Ignore an alarm that was superseded by an earlier one. Treating it as the current alarm would schedule
-            // that one twice.
+            // Ignore this event if a later alarm has been scheduled since. Clearing that alarm here would schedule it
+            // twice.
             if running.alarm.is_some_and(|alarm| alarm > self.now) {
                 return;
             }

@@ -8,7 +8,7 @@ use atoll_sim::{
 };
 use std::time::Duration;
 
-/// A test process that sends numbers to node 1, stores each received number in the record `heard`, and reports every
+/// A test process that sends numbers to node 1, stores each received number in the record `received`, and reports every
 /// event.
 struct EchoProcess {
     due: Option<Time>,
@@ -21,7 +21,7 @@ impl Process for EchoProcess {
     type Report = String;
 
     fn start(boot: Boot<'_, ()>) -> (Self, Vec<EffectOf<Self>>) {
-        let heard = boot.disk.read("heard").map(|bytes| bytes[0]);
+        let heard = boot.disk.read("received").map(|bytes| bytes[0]);
         (EchoProcess { due: None }, vec![Effect::Report(format!("heard {heard:?} before"))])
     }
 
@@ -34,13 +34,13 @@ impl Process for EchoProcess {
             }
             Event::Command(number) => vec![Effect::Send(NodeId(1), number)],
             Event::Message(from, number) => vec![
-                Effect::Write("heard".into(), vec![number as u8]),
+                Effect::Write("received".into(), vec![number as u8]),
                 Effect::Sync(number),
                 Effect::Report(format!("{number} from {from}")),
             ],
-            Event::Refused(to, number) => vec![Effect::Report(format!("{number} not to {to}"))],
-            Event::Synced(number) => vec![Effect::Report(format!("{number} is safe"))],
-            Event::SyncFailed(number) => vec![Effect::Report(format!("{number} is doubtful"))],
+            Event::Refused(to, number) => vec![Effect::Report(format!("{number} refused by {to}"))],
+            Event::Synced(number) => vec![Effect::Report(format!("{number} is durable"))],
+            Event::SyncFailed(number) => vec![Effect::Report(format!("sync of {number} failed"))],
             Event::Alarm => {
                 assert!(self.due.take().is_some_and(|due| due <= now), "the alarm fired before it was due");
                 vec![Effect::Report("alarm".into())]
@@ -59,7 +59,7 @@ fn world(seed: u64, faults: Faults) -> World<EchoProcess> {
     world
 }
 
-/// Runs the simulation for `time` and returns the reports with their timestamps.
+/// Runs the simulation for `duration` and returns the reports with their timestamps.
 fn run_for(world: &mut World<EchoProcess>, time: Duration) -> Vec<(SimTime, NodeId, String)> {
     let (end, mut reports) = (world.now() + time, vec![]);
     while world.step(end) {
@@ -88,7 +88,7 @@ fn delivers_messages_once_and_completes_syncs_without_faults() {
     let mut world = world(1, Faults::none());
     world.command(NodeId(0), 7);
     let reports = run_for(&mut world, SECOND);
-    assert_eq!(texts(&reports), ["7 from 0", "7 is safe"]);
+    assert_eq!(texts(&reports), ["7 from 0", "7 is durable"]);
     let network = NetworkConditions::healthy();
     let took = reports[0].0 - SimTime(0);
     assert!(took >= network.fastest && took <= network.slowest, "{took:?}");
@@ -132,14 +132,14 @@ fn restart_loses_memory_but_retains_disk() {
         world.command(NodeId(0), number);
     }
     let reports = run_for(&mut world, SECOND);
-    assert!(reports.iter().all(|(_, node, text)| *node == NodeId(0) && text.ends_with("not to 1")), "{reports:?}");
+    assert!(reports.iter().all(|(_, node, text)| *node == NodeId(0) && text.ends_with("refused by 1")), "{reports:?}");
     assert!((1..9).contains(&reports.len()), "only some refused connections should be reported: {reports:?}");
     world.start(NodeId(1));
     world.command(NodeId(0), 9);
     let reports = run_for(&mut world, SECOND);
     assert_eq!(
         texts(&reports),
-        ["heard Some(7) before", "9 from 0", "9 is safe"],
+        ["heard Some(7) before", "9 from 0", "9 is durable"],
         "the previous incarnation's alarm should not fire"
     );
 }
@@ -242,7 +242,7 @@ fn links_are_cut_and_restored() {
     assert_eq!(run_for(&mut world, SECOND).len(), 4, "both arrive and are synced");
 }
 
-/// Runs the simulation for `time` and returns the duration of each outage.
+/// Runs the simulation for `duration` and returns the length of each outage.
 fn outages(world: &mut World<EchoProcess>, time: Duration) -> Vec<Duration> {
     let (end, mut down, mut outages) = (world.now() + time, [None; 3], vec![]);
     while world.step(end) {
@@ -276,7 +276,8 @@ fn further_crashes_do_not_change_outage_duration() {
 fn stale_restart_does_not_end_a_later_crash() {
     let mut world = world(9, Faults { crashes: frequent_fault(SECOND), ..Faults::none() });
     run_for(&mut world, Duration::from_millis(500));
-    let down = world.ids().find(|node| !world.is_up(*node)).expect("fifty crashes were due");
+    let down =
+        world.ids().find(|node| !world.is_up(*node)).expect("a node should be down after about 50 crash attempts");
     world.heal();
     assert!(world.is_up(down));
     world.crash(down);

@@ -260,7 +260,7 @@ async fn scans_are_correct_with_small_cache() -> TestResult {
     Ok(())
 }
 
-/// A rolled-back `ADD COLUMN` leaves its id to the next new column, and the fragment's version stays the same.
+/// After a rolled-back `ADD COLUMN`, the next new column reuses the column ID, but the fragment's version is unchanged.
 #[tokio::test]
 async fn a_reused_column_id_does_not_hit_the_cache() -> TestResult {
     let mut fixture = Fixture::new(64 << 20)?;

@@ -350,7 +350,7 @@ async fn enforces_primary_key_and_unique_indexes() -> TestResult {
     Ok(())
 }
 
-/// The LSM tree panics on keys of 64 KiB, so no code path may pass one to it.
+/// The LSM engine panics on keys of 64 KiB, so no code path may pass one to it.
 #[tokio::test]
 async fn oversized_keys_are_rejected_and_not_found() -> TestResult {
     let (_dir, store, space) = store()?;

@@ -25,7 +25,7 @@ type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// The on-disk state of a store whose process crashed.
 struct CrashedStore {
-    /// A copy of the store without the journal.
+    /// A copy of the store's directory without the journal.
     rest: TempDir,
     journal: Vec<u8>,
     /// The end offset of each commit in the journal.

@@ -38,7 +38,7 @@ pub enum SiteError {
         example: String,
     },
     /// The schema has no such site.
-    #[error("--site {name}: site does not exist; the available sites are {known}")]
+    #[error("--site {name}: site does not exist; the available sites are {available}")]
     Unknown {
         /// The requested site.
         name: String,
@@ -67,7 +67,7 @@ struct ExternalSite {
 pub struct Placement(Vec<ExternalSite>);
 
 impl Placement {
-    /// Parses the `--site` arguments for a schema that creates the `known` sites.
+    /// Parses the `--site` arguments for a schema that creates the sites in `site_names`.
     ///
     /// # Errors
     /// Fails if an argument is invalid.

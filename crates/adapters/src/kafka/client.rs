@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 /// The timeout for a broker's response.
 pub(super) const BROKER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The client context, which records why connections fail. The error of a request only reports a timeout.
+/// The client context. It records the cause of the last connection failure, because a failed request itself only
+/// reports a timeout.
 #[derive(Clone)]
 pub(super) struct Context {
     site: Arc<str>,
@@ -53,7 +54,8 @@ impl Context {
             Some(code @ (Code::MessageSizeTooLarge | Code::MessageBatchTooLarge)) => {
                 (ErrorKind::ProgramLimit, code.to_string())
             }
-            // The library reports a persistent failure every 30 seconds.
+            // The library repeats its report of a persistent failure every 30 seconds, so an older report no longer
+            // applies.
             _ => match self.last.lock().clone().filter(|failure| failure.at.elapsed() < Duration::from_secs(40)) {
                 Some(ConnectionFailure { code: Code::Authentication, reason, .. }) => {
                     (ErrorKind::InvalidPassword, reason)
@@ -64,7 +66,7 @@ impl Context {
         };
         // Strip the connection state and timings, which would make every message different.
         let reason_text = reason_text.split(" (after ").next().unwrap_or_default();
-        Error::new(kind, format!("topic \"{topic}\" at site \"{site}\": {reason_text}"))
+        Error::new(kind, format!("could not access topic \"{topic}\" at site \"{site}\": {reason_text}"))
     }
 
     /// Like [`Context::convert_error`], for the error of a record that was sent.

@@ -23,7 +23,7 @@ pub(super) struct DeliveryFailure {
     pub(super) is_uncertain: bool,
 }
 
-/// Sends records in order, and stops after the first group that has a failure.
+/// Sends records in order, in groups of [`MAX_IN_FLIGHT`], and stops after the first group that has a failure.
 pub(super) async fn deliver(producer: &Producer, topic: &str, records: &[NewRecord]) -> Result<(), DeliveryFailure> {
     let mut delivered = 0;
     for group in records.chunks(MAX_IN_FLIGHT) {

@@ -1,8 +1,8 @@
 //! A Kafka broker client based on librdkafka.
 //!
 //! Invariant: records are passed to the library only if the broker has recently confirmed that their topic exists. If
-//! the broker is already down, the call therefore fails without sending anything. The outcome is only unknown if it
-//! goes down during the send.
+//! the broker is already down, `send` therefore fails without sending anything. The outcome is unknown only if the
+//! broker goes down during the send.
 
 mod client;
 mod delivery;
@@ -48,7 +48,7 @@ fn producer(config: &ClientConfig, context: &Context) -> Result<Producer> {
     for (name, value) in [
         // All in-sync replicas must acknowledge, and the library's retries neither duplicate nor reorder records.
         ("enable.idempotence", "true"),
-        // Partition keys in the same way as the Java client.
+        // Assign keys to partitions in the same way as the Java client.
         ("partitioner", "murmur2"),
         ("linger.ms", "0.5"),
         ("message.timeout.ms", "15000"),
@@ -116,7 +116,7 @@ impl Kafka {
             self.replace(&producer, error);
         }
         let mut seen = self.topic_confirmed_at.lock();
-        seen.retain(|other, at| other != topic && at.elapsed() < TOPIC_CHECK_TTL);
+        seen.retain(|other, time| other != topic && time.elapsed() < TOPIC_CHECK_TTL);
         result.inspect(|_| _ = seen.insert(topic.to_owned(), Instant::now()))
     }
 }

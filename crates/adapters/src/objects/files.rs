@@ -89,7 +89,10 @@ impl ObjectStore for Files {
             let mut piece = BytesMut::with_capacity(READ_CHUNK_BYTES);
             let read = (&mut file).take(left).read_buf(&mut piece).await.map_err(|error| file_error(&path, &error))?;
             if read == 0 {
-                return Err(Error::new(ErrorKind::Io, format!("{} is too short", path.display())));
+                return Err(Error::new(
+                    ErrorKind::Io,
+                    format!("file \"{}\" is shorter than the requested range", path.display()),
+                ));
             }
             Ok(Some((piece.freeze(), (file, left - read as u64, path))))
         })
@@ -148,7 +151,7 @@ fn entries(directory: &Path) -> Result<Vec<ObjectEntry>> {
 
 fn file_error(path: &Path, error: &io::Error) -> Error {
     let kind = if error.kind() == io::ErrorKind::StorageFull { ErrorKind::DiskFull } else { ErrorKind::Io };
-    Error::new(kind, format!("{}: {error}", path.display()))
+    Error::new(kind, format!("could not access file \"{}\": {error}", path.display()))
 }
 
 #[cfg(test)]

@@ -1,14 +1,14 @@
 //! Batches concurrent requests: those that arrive while a batch is running are queued and then run together.
 //!
-//! Running a batch requires a lane. A caller that finds a free lane takes it and runs the queued requests along with
-//! its own. This is group commit (DeWitt et al., SIGMOD 1984) applied to reads. One lane is added for each millisecond
-//! of average batch latency. A nearby server therefore gets large batches, and a request to a distant server does not
-//! wait for two round trips.
+//! Running a batch requires a permit, called a lane. A caller that finds a free lane takes it and runs the queued
+//! requests along with its own. This is group commit (DeWitt et al., SIGMOD 1984) applied to reads. One lane is added
+//! for each millisecond of average batch latency. A nearby server therefore gets large batches, and a request to a
+//! distant server does not wait for two round trips.
 //!
 //! A caller that has just received a response usually sends another request immediately, possibly to another batcher. A
-//! new batch therefore waits briefly until all of these [`ExpectedCallers`] have sent a request. Otherwise the callers would
-//! split into two alternating groups, which doubles the number of batches. If callers do not return, the batcher backs
-//! off from waiting.
+//! new batch therefore waits briefly until all of these [`ExpectedCallers`] have sent a request. Otherwise the callers
+//! would split into two alternating groups, which doubles the number of batches. If callers do not return, later
+//! batches wait less often.
 //!
 //! Waking a thread costs more than a request. All responses for another event loop are therefore sent to one caller on
 //! that loop, which forwards them. A lane stays on its event loop as long as a caller is queued there.
@@ -42,7 +42,8 @@ const RETURN_WINDOW: Duration = Duration::from_millis(1);
 /// The maximum number of times that a batch polls for expected callers.
 const MAX_POLLS: u32 = 64;
 
-/// Limits the backoff. If callers never return, one batch in two to the power of this value still waits for them.
+/// The limit of the exponential backoff. If callers never return, one in every `2^MAX_BACKOFF_EXPONENT` batches still
+/// waits for them.
 const MAX_BACKOFF_EXPONENT: u32 = 6;
 
 /// Combines concurrent requests of type `Q` into batches. Each request gets a response of type `A`.
@@ -67,8 +68,8 @@ pub(super) struct ExpectedCallers(Mutex<ArrivalStats>);
 struct ArrivalStats {
     /// The time of the latest response.
     last_response: Option<Instant>,
-    /// The number of callers expected as of the latest response. The next field counts those that have not returned
-    /// yet.
+    /// The number of callers expected as of the latest response. `not_returned` counts those that have not sent another
+    /// request yet.
     expected_count: usize,
     not_returned: usize,
     /// The number of unsuccessful waits since callers last returned.

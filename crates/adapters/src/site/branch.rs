@@ -1,7 +1,7 @@
 //! The engine-independent state of a branch at an external database: its phase, savepoints and first error.
 //!
-//! Invariant: a savepoint, or a rollback to one, is queued until [`State::take_savepoint_commands`] returns it for sending. All
-//! savepoints are queued again when a new server transaction starts.
+//! Invariant: a savepoint, or a rollback to one, is queued until [`State::take_savepoint_commands`] returns it for
+//! sending. All savepoints are queued again when a new server transaction starts.
 
 use super::name::SiteName;
 use atoll_model::{Error, ErrorKind, Result, Table, Timestamp};
@@ -36,7 +36,8 @@ pub(super) enum SavepointRollback {
     AtServer,
 }
 
-/// The state of a branch whose transaction runs on a connection of type `L`.
+/// The state of a branch whose transaction runs on a connection of type `L`. `R` is the engine-specific state of its
+/// reads.
 pub(super) struct State<L, R> {
     pub(super) link: Option<Arc<L>>,
     pub(super) phase: Phase,
@@ -77,8 +78,8 @@ impl<L, R: Default> State<L, R> {
         if self.ended {
             return Err(ended());
         }
-        // The scans of a statement share the branch, and the client may see the error of any of them. Each must
-        // therefore report the original error.
+        // All scans of a statement share the branch, and any of them may be the one whose error reaches the client.
+        // Each must therefore report the original error.
         self.failed.clone().map_or(Ok(()), Err)
     }
 
@@ -106,7 +107,7 @@ impl<L, R: Default> State<L, R> {
     }
 
     /// Sets the phase and the connection. Fails if the branch was rolled back while waiting for the connection, because
-    /// the new transaction would never be ended.
+    /// the new server transaction would otherwise stay open.
     fn enter_phase(&mut self, phase: Phase, link: Arc<L>) -> Result<Arc<L>> {
         if self.ended {
             return Err(ended());

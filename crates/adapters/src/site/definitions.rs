@@ -20,7 +20,8 @@ fn same_shape(a: &Table, b: &Table) -> bool {
     columns(a) == columns(b) && a.key == b.key && b.indexes.iter().all(|i| a.index(i.id).is_some())
 }
 
-/// Returns the definition of the index to build. Fails if the replica is an adopted table, which `adopted` then names.
+/// Returns the definition of the index to build. Fails if the replica is an adopted table, in which case `adopted` is
+/// its name.
 pub(super) fn index_to_build<'a>(table: &'a Table, index: IndexId, adopted: Option<&str>) -> Result<&'a Index> {
     let missing = || Error::internal(format!("table \"{}\" has no such index", table.name));
     let index = table.index(index).ok_or_else(missing)?;

@@ -51,9 +51,10 @@ pub(super) fn comparison_mismatch(is_key: bool, name: &str, problem: &str) -> Dr
     Drift { readable: !is_key, ..column_mismatch(name, problem) }
 }
 
-/// Reports the unique indexes that are missing at the site, and also the non-unique ones if `all` is true.
+/// Reports the unique indexes that are missing at the site, and also the non-unique ones if `include_non_unique` is
+/// true.
 ///
-/// `found` lists the site's indexes, each as a uniqueness flag and the site's names for its columns.
+/// `site_indexes` lists the site's indexes, each as a uniqueness flag and the site's names for its columns.
 pub(super) fn missing_indexes(
     table: &Table,
     all: bool,

@@ -4,8 +4,8 @@
 //! Invariant: a site's key space is named after the site's id, which is never reused. Renaming a site has no effect
 //! here.
 //!
-//! Every operation carries the epoch of the coordinator for which the site was opened ([`EmbeddedEngine::site_for_epoch`]).
-//! The store rejects outdated epochs.
+//! Every operation carries the epoch of the coordinator for which the site was opened
+//! ([`EmbeddedEngine::site_for_epoch`]). The store rejects outdated epochs.
 
 mod groups;
 mod leaderless;
@@ -48,7 +48,8 @@ pub struct EmbeddedEngine {
     codecs: RwLock<HashMap<RelationId, Arc<TableCodec>>>,
     /// True if the sites behave as if they were down.
     is_offline: AtomicBool,
-    /// See [`EmbeddedEngine::mark_leaderless_replicas_stale`].
+    /// The timestamp at which all leaderless replicas were last marked stale, or 0 if they never were. See
+    /// [`EmbeddedEngine::mark_leaderless_replicas_stale`].
     stale_mark: AtomicU64,
 }
 
@@ -86,7 +87,7 @@ impl EmbeddedEngine {
         self.site_for_epoch(id, 0)
     }
 
-    /// Like [`EmbeddedEngine::site`], but for the coordinator of an admitted epoch.
+    /// Like [`EmbeddedEngine::site`], but for the coordinator of an epoch that [`EmbeddedEngine::admit`] has started.
     ///
     /// Once the epoch has ended, committing, preparing, locking and finishing prepared transactions fail with
     /// `CoordinatorChanged`.
@@ -257,7 +258,7 @@ impl EmbeddedBranch {
         Ok((self.engine.space(replica.site)?, self.engine.codec(&replica.table)?))
     }
 
-    /// Like `at`, but also checks that the replica is not stale in the transaction's snapshot.
+    /// Like `space_and_codec`, but also checks that the replica is not stale in the transaction's snapshot.
     fn readable(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
         self.engine
             .possibly_stale_replica(replica)?
@@ -265,7 +266,7 @@ impl EmbeddedBranch {
         self.space_and_codec(replica)
     }
 
-    /// Like `at`, but also checks that the replica is not stale now, as locking the latest rows requires.
+    /// Like `space_and_codec`, but also checks that the replica is not stale now, as locking the latest rows requires.
     fn lockable(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
         self.engine
             .possibly_stale_replica(replica)?

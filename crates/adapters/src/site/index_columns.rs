@@ -1,4 +1,4 @@
-//! The column positions of a table's key and indexes, and the lock numbers of their values.
+//! The column positions of a table's key and indexes, and the lock IDs of their values.
 
 use atoll_model::{ColumnId, Error, ErrorKind, IndexId, Result, Table, Value, hash_values};
 
@@ -44,7 +44,7 @@ pub(super) fn is_locally_unique(table: &Table, index: Option<IndexId>) -> bool {
     table.confines_to_fragment(columns)
 }
 
-/// Returns the lock number of an index value. Empty `values` give the lock number of the whole index.
+/// Returns the lock ID of an index value. If `values` is empty, returns the lock ID of the whole index.
 pub(super) fn lock_number(table: &Table, index: Option<IndexId>, values: &[Value]) -> u64 {
     let order = [Value::Int8(i64::from(table.id.0)), Value::Int8(index.map_or(0, |IndexId(id)| i64::from(id)))];
     hash_values(&order.iter().chain(values).collect::<Vec<_>>())

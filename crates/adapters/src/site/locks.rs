@@ -28,18 +28,18 @@ struct IndexLocks {
 }
 
 impl ValueLocks {
-    /// Adds `more` value locks to the count. Returns true if the total exceeds the limit.
+    /// Adds `count` value locks to the total. Returns true if the total exceeds the limit.
     pub(super) fn add_and_check_limit(&self, more: usize) -> bool {
         self.values.fetch_add(more, Ordering::Relaxed) + more > MAX_VALUE_LOCKS
     }
 
-    /// Returns true if `more` value locks would exceed the limit. They are counted only in that case.
+    /// Returns true if `count` more value locks would exceed the limit. They are added to the total only in that case.
     pub(super) fn exceeds_limit_with(&self, more: usize) -> bool {
         self.values.load(Ordering::Relaxed) + more > MAX_VALUE_LOCKS && self.add_and_check_limit(more)
     }
 
-    /// Calls `lock` to lock an index, unless a sufficient lock is already held. The lock is exclusive if `many` is
-    /// true, and shared otherwise.
+    /// Calls `lock` to lock an index, unless a sufficient lock is already held. The lock is exclusive if `is_exclusive`
+    /// is true, and shared otherwise.
     ///
     /// Returns true if the index is locked exclusively, in which case no value locks are needed.
     pub(super) async fn lock_index<F: Future<Output = Result<()>>>(

@@ -3,10 +3,10 @@
 //! | module | shared code |
 //! |---|---|
 //! | `limits`, `name`, `pool` | site options, error messages and connection pools |
-//! | `orders`, `predicate`, `changes`, `columns` | indexes, conditions on them, grouped row changes, Arrow columns |
+//! | `index_columns`, `predicate`, `changes`, `columns` | indexes, conditions on them, grouped row changes, Arrow columns |
 //! | `branch`, `locks` | transaction state, savepoints and value locks at an external database |
 //! | `rollbacks` | rollbacks that run in the background |
-//! | `definitions` | checks for schema changes that no external database supports |
+//! | `ddl_checks` | checks for schema changes that no external database supports |
 //! | `batcher` | batching of concurrent requests |
 //! | `owner` | ownership markers that identify a failed node's database connections |
 //! | `drift` | reports on tables that differ from their definition |

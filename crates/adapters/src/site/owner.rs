@@ -1,8 +1,9 @@
-//! Ownership markers on the connections that cluster nodes open to external databases.
+//! Identifies the owner of the connections that cluster nodes open to external databases.
 //!
-//! A node incarnation that has been fenced may not have noticed yet, and could still commit its open transactions at a
-//! single database. Its connections are therefore terminated ([`atoll_ports::site::Site::fence_incarnations`]). Each connection
-//! identifies its owner: by `application_name` on PostgreSQL, and by a named lock on MySQL.
+//! A node incarnation that has been fenced may not have detected this yet, and could still commit its open transactions
+//! at a single database. Its connections are therefore terminated ([`atoll_ports::site::Site::fence_incarnations`]).
+//! Each connection carries a marker that identifies its owner: `application_name` on PostgreSQL, and a named lock on
+//! MySQL.
 //!
 //! Invariant: a connection is marked before it is used for anything else.
 

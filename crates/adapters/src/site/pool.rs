@@ -43,8 +43,8 @@ pub(super) trait Connector: Send + Sync + 'static {
 pub(super) struct PooledConnection<T> {
     connection: T,
     home_loop: Option<ThreadId>,
-    /// The event loop with the majority of recent uses, if there is one. Together with `lead`, this implements the
-    /// Boyer-Moore majority vote.
+    /// The event loop with the majority of recent uses, if there is one. Together with `majority_margin`, this
+    /// implements the Boyer-Moore majority vote.
     majority_loop: Option<ThreadId>,
     lead: u32,
 }
@@ -84,15 +84,15 @@ impl<T> DerefMut for PooledConnection<T> {
 /// The maximum number of other event loops' connections to skip while searching for a local one.
 const MAX_SKIPPED: usize = 4;
 
-/// The lead in uses at which a connection is replaced by one on the event loop that uses it. Reconnecting costs less
-/// than repeatedly waking another thread.
+/// The margin of uses by which another event loop must lead before a connection is replaced by one on that loop.
+/// Reconnecting costs less than repeatedly waking another thread.
 const MIGRATION_THRESHOLD: u32 = 64;
 
 /// The initial delay between attempts to reach a site that is down. It doubles up to [`MAX_RETRY_DELAY`].
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// The timeout of requests other than clients' statements.
+/// The timeout of control requests, which are all requests other than clients' statements.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout of a connection's health check.
@@ -144,8 +144,8 @@ impl<C: Connector> Pool<C> {
         &self.site
     }
 
-    /// Returns a connection, preferably one on the current event loop. With any other, two threads wake each other for
-    /// every request and response.
+    /// Returns a connection, preferably one on the current event loop. With a connection on another loop, two threads
+    /// wake each other for every request and response.
     ///
     /// # Errors
     /// `SiteUnavailable` if the site is down. `TooManyConnections` if no connection became free in time or the server

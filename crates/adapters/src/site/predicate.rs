@@ -88,8 +88,8 @@ impl<'a, D: Dialect> Condition<'a, D> {
         }
     }
 
-    /// Returns the condition that the columns, compared as a tuple, are below `bound` if `below` is true, and at or
-    /// above it otherwise.
+    /// Returns the condition that the columns, compared as a tuple, are less than `bound` if `is_upper` is true, and
+    /// greater than or equal to it otherwise.
     fn compare_tuple(&mut self, columns: &[usize], bound: &[RangeBound], below: bool) -> String {
         let (Some(at), Some(first)) = (columns.first(), bound.first()) else { return (!below).to_string() };
         match first {

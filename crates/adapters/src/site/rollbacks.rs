@@ -4,8 +4,8 @@
 //! waits for locks is unaffected. `NOWAIT` and `SKIP LOCKED` would see these locks, so they first wait for the
 //! rollbacks.
 //!
-//! Invariant: a request waits only for rollbacks that started before it, and only until [`MAX_ROLLBACK_WAIT`] after each one
-//! started.
+//! Invariant: a request waits only for rollbacks that started before it, and only until [`MAX_ROLLBACK_WAIT`] after
+//! each one started.
 
 use atoll_ports::site::LockWait;
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ const MAX_ROLLBACK_WAIT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct PendingRollbacks(Mutex<Vec<(Instant, watch::Receiver<()>)>>);
 
-/// Marks a rollback as in progress until it is dropped.
+/// A guard that marks a rollback as in progress until the guard is dropped.
 pub(super) struct RollbackGuard {
     _ends: watch::Sender<()>,
 }
@@ -51,7 +51,7 @@ impl PendingRollbacks {
 impl RollbackGuard {
     /// Keeps the rollback in progress until the given future completes or times out.
     pub(super) fn hold_until(self, response: impl Future<Output = ()> + Send + 'static) {
-        // Without a runtime the process is exiting.
+        // If there is no runtime, the process is exiting.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         runtime.spawn(async move {
             let _ = timeout(MAX_ROLLBACK_WAIT, response).await;

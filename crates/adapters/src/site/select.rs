@@ -74,8 +74,8 @@ pub(super) trait SqlWriter {
         None
     }
 
-    /// Writes the statement. `more` lists columns to add after the result columns, and `clause` is appended to the
-    /// SELECT.
+    /// Writes the statement. `extra_columns` lists columns to add after the result columns, and `clause` is appended to
+    /// the SELECT.
     fn select(&self, query: &SiteQuery, more: &[String], clause: &str) -> Result<String> {
         if query.outputs.is_empty() {
             // Only the row count is needed.

@@ -12,7 +12,7 @@
 //! # fn main() -> atoll_model::Result<()> {
 //! const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 //! let directory = Path::new("certificates");
-//! let authority = Authority::in_directory(directory, 10 * YEAR)?;
+//! let authority = Authority::load_or_create(directory, 10 * YEAR)?;
 //! let node = authority.issue(NodeId(1), &["10.0.0.1".to_owned(), "db1.example.com".to_owned()], YEAR)?;
 //! node.save(directory)?;
 //! # Ok(())
@@ -159,7 +159,7 @@ impl fmt::Debug for Authority {
 
 impl fmt::Debug for NodeCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Issued").field("node", &self.node).finish_non_exhaustive()
+        f.debug_struct("NodeCertificate").field("node", &self.node).finish_non_exhaustive()
     }
 }
 
@@ -220,7 +220,7 @@ fn read(path: &Path) -> Result<String> {
 }
 
 fn io(path: &Path, error: &std::io::Error) -> Error {
-    Error::new(ErrorKind::Io, format!("{}: {error}", path.display()))
+    Error::new(ErrorKind::Io, format!("could not access file \"{}\": {error}", path.display()))
 }
 
 fn generation_error(error: rcgen::Error) -> Error {

@@ -1,5 +1,5 @@
-//! Routes around partial network partitions: two nodes that cannot reach each other communicate through a third node
-//! that reaches both.
+//! Routes around partial network partitions: two nodes that cannot reach each other communicate through a third node,
+//! the *relay*, that reaches both. Such a route is a *detour*.
 //!
 //! Most network faults affect only some pairs of hosts (a switch port, a firewall rule, a route). A database that
 //! treats each node as either up or down handles them badly: a transaction prepared at another node holds locks that
@@ -7,8 +7,8 @@
 //! Tolerance Technique for Partial Network Partitioning* (OSDI 2020), the nodes form an overlay network that hides such
 //! partitions from the layers above.
 //!
-//! * A node that cannot reach a peer probes it once more and asks all reachable nodes whether they can reach it. The
-//!   first that can becomes the relay.
+//! * A node that cannot reach a peer probes it once more and has all reachable nodes probe it too. The first that
+//!   succeeds becomes the relay.
 //! * Both ends first close the direct connections, because transactions on them hold locks until they end.
 //! * While a detour exists, the peer is probed directly every second, and the first response ends the detour. Streams
 //!   that were opened through the relay keep using it, and end if it fails.
@@ -17,7 +17,8 @@
 //! A relay is trusted to name the original sender. Every node is an authenticated cluster member and could modify its
 //! own rows anyway.
 //!
-//! Invariant: a [`RpcError`] never claims more certainty about delivery than is known, even if the relay detected it.
+//! Invariant: an [`RpcError`] reports a request as not delivered only if that is certain, even if the relay detected
+//! the failure.
 
 use super::forward_stream;
 use atoll_macros::dyn_async;
@@ -41,7 +42,8 @@ use tokio::time::Instant;
 /// The interval between checks of whether a node behind a detour is directly reachable again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The time within which a live node responds to a probe. A shorter timeout is no evidence of a partition.
+/// The time within which a live node responds to a probe. A request that fails with a shorter timeout does not indicate
+/// a partition.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The minimum interval between unsuccessful searches for a route to the same node.
@@ -57,11 +59,13 @@ enum RelayRequest {
     Ping,
     /// Asks the receiver to probe the node at this address. Returns `()` if that succeeds, and an error otherwise.
     Probe(String),
-    /// Asks the receiver to tell the node at this address that the sender has lost its connections to it. Returns `()`.
+    /// Asks the receiver to notify the node at this address that the sender has lost its connections to that node.
+    /// Returns `()`.
     Sever(String),
     /// Reports that the given node has lost the connections that it opened to the receiver. Returns `()`.
     Severed(NodeId),
-    /// Asks the receiver to forward the payload to this address, with the given timeout. The response is a [`RelayOutcome`].
+    /// Asks the receiver to forward the payload to this address, with the given timeout. The response is a
+    /// [`RelayOutcome`].
     Forward { address: String, service: String, within: Duration },
     /// A payload that was forwarded on behalf of the given node.
     Forwarded { from: NodeId, service: String },
@@ -146,7 +150,7 @@ impl Detours {
     }
 
     /// Returns the handler for [`Service::Detours`]. It forwards requests for other nodes, and passes those for this
-    /// node to `own`. `sever` is called with each node that has lost its connections to this one.
+    /// node to `local_handlers`. `disconnect` is called with each node that has lost its connections to this one.
     pub fn handler(&self, own: RpcHandlers, sever: impl Fn(NodeId) + Send + Sync + 'static) -> Arc<dyn RpcHandler> {
         Arc::new(RelayHandler { direct: self.0.direct.clone(), own, sever: Box::new(sever) })
     }
@@ -315,9 +319,8 @@ impl Router {
         if !self.can_relay(&relay, address).await {
             return None;
         }
-        tracing::warn!(node = address, by = relay, "node is not directly reachable; relaying through another node");
-        // Close the direct connections at both ends. Their transactions block others until they are known to have
-        // ended.
+        tracing::warn!(node = address, relay = relay, "node is not directly reachable; relaying through another node");
+        // Close the direct connections at both ends. Their transactions hold locks until the connections are closed.
         self.direct.fail_pending(address);
         if let Ok(request) = write(&RelayRequest::Sever(address.to_owned()), &[])
             && let Err(failure) = self.direct.call(&relay, Service::Detours, request, 2 * PROBE_TIMEOUT).await
@@ -375,7 +378,7 @@ impl RelayHandler {
     }
 }
 
-fn service(name: &str) -> Result<Service> {
+fn relayable_service(name: &str) -> Result<Service> {
     let found = Service::by_name(name).filter(|service| *service != Service::Detours);
     found.ok_or_else(|| Error::unsupported(format!("relaying requests for service {name} is not supported")))
 }
@@ -400,7 +403,7 @@ impl RpcHandler for RelayHandler {
                 }
             }
             RelayRequest::Forwarded { from, service: name } => {
-                let service = service(&name)?;
+                let service = relayable_service(&name)?;
                 let response = self.own.of(service)?.handle_call(from, rest).await?;
                 check_message_size(service, &response).map(|()| response)
             }
@@ -417,7 +420,7 @@ impl RpcHandler for RelayHandler {
                 Ok(())
             }
             RelayRequest::Forwarded { from, service: name } => {
-                self.own.of(service(&name)?)?.handle_stream(from, rest, stream).await
+                self.own.of(relayable_service(&name)?)?.handle_stream(from, rest, stream).await
             }
             RelayRequest::Ping | RelayRequest::Probe(_) | RelayRequest::Sever(_) | RelayRequest::Severed(_) => {
                 Err(Error::new(ErrorKind::ProtocolViolation, "this relay request cannot open a stream"))
@@ -428,7 +431,8 @@ impl RpcHandler for RelayHandler {
 
 /// Forwards both directions of a stream until the destination ends it or no receiver remains.
 async fn relay_stream(client: RpcStream, onward: RpcStream) {
-    // Completing this drops the sender, which tells the destination that no more input follows. It may keep responding.
+    // Completing this future drops the sender, which signals the end of input to the destination. The destination may
+    // keep responding.
     let upstream = async move { forward_stream(client.incoming, &onward.outgoing).await };
     let back = forward_stream(onward.incoming, &client.outgoing);
     match select(pin!(upstream), pin!(back)).await {

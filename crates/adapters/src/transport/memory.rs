@@ -1,7 +1,7 @@
 //! An in-process network that can be partitioned, for testing code that communicates with other nodes.
 //!
-//! Invariant: as on a real network, a request that cannot be delivered is `Unreached`, and one whose response is cut
-//! off is `Lost`.
+//! Invariant: as on a real network, a request that cannot be delivered fails with `Unreachable`, or with
+//! `ConnectionRefused` if no node is listening. A request whose response is lost fails with `NoResponse`.
 
 use super::{forward_stream, run_stream_handler};
 use atoll_macros::dyn_async;
@@ -66,7 +66,7 @@ impl Network {
         state.nodes.contains_key(to) && !state.cuts.contains(&(from.to_owned(), to.to_owned()))
     }
 
-    /// Completes when the link between two nodes is cut in either direction.
+    /// Waits until the link between two nodes is cut in either direction, or the node at `other` is killed.
     async fn broken(&self, one: &str, other: &str) {
         loop {
             let cut = self.0.cut.notified();

@@ -18,7 +18,7 @@ pub trait Sockets: Send + Sync + fmt::Debug {
     /// Connects to an address.
     ///
     /// # Errors
-    /// `ConnectionRefused` if no process is listening there. Any other error leaves that unknown.
+    /// `ConnectionRefused` if no process is listening there. After any other error, a process may still be listening.
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Connection>>;
 
     /// Listens at an address. Port 0 selects any free port.

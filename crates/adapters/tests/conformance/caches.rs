@@ -38,7 +38,7 @@ async fn changed_rows_are_read_back() -> TestResult {
     assert_eq!(branch.get(&at, &key(1)).await?, None);
     branch.rollback();
 
-    // While rows are being read back, the read is served from the cache without contacting the server.
+    // Recent writes were read back, so this read is served from the cache without contacting the server.
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     assert!(branch.update_row(&at, &key(2), &more).await?);
     server

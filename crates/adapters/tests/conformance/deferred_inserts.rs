@@ -31,7 +31,7 @@ async fn write(branch: &dyn Branch, at: &Replica, id: i64, message: &str) -> Res
     branch.apply(at, vec![RowChange::Insert(line(id, message))]).await
 }
 
-/// Opens a site with one connection, and inserts line 0 so that the insert statement is prepared on it.
+/// Opens a site with one connection, and inserts row 0 so that the insert statement is prepared on that connection.
 async fn one_connection(server: &Server) -> Result<(Arc<dyn Site>, Replica)> {
     let site = postgres(1, &server.url("postgres"), &[("pool_size", "1")])?;
     let at = log(&site).await?;
@@ -82,7 +82,7 @@ async fn deferred_inserts_respect_order_and_savepoints() -> TestResult {
     Ok(())
 }
 
-/// If the server rejects a deferred insert after all, the transaction fails with that error.
+/// If the server rejects a deferred insert when it is finally sent, the transaction fails with that error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deferred_insert_failure_is_reported() -> TestResult {
     let server = Server::start().await?;

@@ -120,8 +120,8 @@ fn samples(special_floats: bool) -> Vec<(SqlType, Vec<Value>)> {
     ]
 }
 
-/// Checks one table for each type, so that an unsupported type does not prevent the site from computing the others, and
-/// one table with all types.
+/// Checks the digest of one table per type, and of one table with all types. Separate tables are needed because a
+/// single type that the site cannot digest would disable site-side digests for the whole table.
 pub async fn digest_of_every_type(world: &Fixture) -> TestResult {
     let samples = samples(world.capabilities.special_floats);
     for (ty, values) in &samples {
@@ -231,7 +231,8 @@ pub async fn range_digests_add_up(world: &Fixture) -> TestResult {
     Ok(())
 }
 
-/// Checks a table with every kind of index and constraint that is created at a site.
+/// Checks that no schema drift is reported for a new table with every kind of index and constraint that is created at a
+/// site.
 pub async fn no_drift(world: &Fixture) -> TestResult {
     let columns = vec![
         column(1, "a", SqlType::Text, true),

@@ -138,7 +138,7 @@ pub async fn crash_in_the_middle<S>(
         }
     }
     assert_eq!(ended, Some(ErrorKind::SiteUnavailable), "a truncated scan must fail");
-    // The commit cannot have succeeded, but the client may be unable to determine that.
+    // The commit cannot have succeeded, but the client may report its outcome as unknown.
     let lost = writer.commit().await.expect_err("the server has crashed");
     assert!(lost.outcome() == Outcome::Indeterminate || lost.kind() == ErrorKind::SiteUnavailable, "{lost:?}");
     let began = Instant::now();
@@ -181,7 +181,7 @@ pub async fn exhaust_pool(site: &Arc<dyn Site>, at: &Replica) -> CheckResult<[Ar
     assert_eq!(rejected.kind(), ErrorKind::TooManyConnections);
     assert!(rejected.message().contains("all 2 connections to site \"site1\""), "{rejected}");
     assert!((100..2000).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
-    // Control requests do not wait for the main pool.
+    // Control requests use separate connections, so they do not wait for the main pool.
     assert!(site.in_doubt().await?.is_empty());
     Ok([a, b])
 }

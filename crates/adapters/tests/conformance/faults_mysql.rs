@@ -58,7 +58,8 @@ async fn all_scans_report_a_crash() -> TestResult {
     all_operations_report_crash(&site, || server.server.crash()).await
 }
 
-/// One process can finish a transaction that another has prepared, even while that one still holds the connection.
+/// One process can finish a transaction that another process has prepared, even while the preparing process still holds
+/// the connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn finishes_transaction_prepared_by_another_process() -> TestResult {
     let server = Maria::start().await?;
@@ -128,7 +129,7 @@ async fn cancels_abandoned_statement() -> TestResult {
     faults::abandoned_statement_is_cancelled(&site, async || server.number("app", waits).await).await
 }
 
-/// A partially read response is never mistaken for the next one. After a request is abandoned, later ones either
+/// A partially read response is never mistaken for the next one. After a request is abandoned, later requests either
 /// succeed or fail the transaction.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn abandoned_response_is_not_mistaken_for_next() -> TestResult {
@@ -276,7 +277,7 @@ async fn rejects_ddl_on_table_in_use() -> TestResult {
     changed.indexes.push(index(2, "accounts_balance", &[3], false));
     let indexed = Replica { table: Arc::new(changed), ..at.clone() };
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    // The read transaction is abandoned, so reading alone does not block DDL.
+    // The site ends its read-only snapshot transaction first, so an earlier read does not block DDL.
     assert_eq!(rows(&*branch, &at, full_scan(&at)).await?.len(), 1);
     branch.define(&indexed, Some(&at.table)).await?;
     branch.apply(&at, vec![insert(7, "7@x", 100)]).await?;
@@ -306,7 +307,7 @@ async fn rejects_unrepresentable_values() -> TestResult {
         server.run("app", &fill).await?;
         faults::unreadable_value(&site, &adopted(site.id(), &name, ty), kind, &format!("{declared} {value}")).await?;
     }
-    // In the other direction, a value that the site cannot store is rejected, not truncated.
+    // On writes, a value that the site cannot store is rejected, not truncated.
     let columns = vec![
         crate::fixture::column(1, "id", SqlType::Int4, true),
         crate::fixture::column(2, "x", SqlType::Text, false),
@@ -447,7 +448,7 @@ async fn honors_sslmode() -> TestResult {
         let outcome = site.in_doubt().await;
         assert_eq!(outcome.is_ok(), passes, "{mode}: {outcome:?}");
     }
-    // Verification against a different authority fails.
+    // Verification against an unrelated CA fails.
     let other = tempfile::NamedTempFile::new()?;
     std::fs::write(other.path(), OTHER_AUTHORITY)?;
     let url =

@@ -75,8 +75,8 @@ async fn cancels_abandoned_statement() -> TestResult {
     faults::abandoned_statement_is_cancelled(&site, async || server.number("postgres", waits).await).await
 }
 
-/// If a cancellation hit the `BEGIN`, the following statement would autocommit. A cancellation is detected by the new
-/// connection that it opens.
+/// A cancel request must not overtake `BEGIN`, or the following statement would autocommit. The test detects a cancel
+/// request by the new connection that it opens.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cancellation_does_not_overtake_begin() -> TestResult {
     let server = Server::start().await?;
@@ -177,7 +177,7 @@ async fn rejects_unrepresentable_values() -> TestResult {
         let at = adopted(site.id(), &format!("public.{name}"), ty);
         faults::unreadable_value(&site, &at, kind, &format!("{declared} {value}")).await?;
     }
-    // In the other direction, text can be too long for a column that was altered directly at the site.
+    // On writes, text can be too long for a column that was altered directly at the site.
     let at = create_accounts(&site, 0).await?;
     let alter = format!("ALTER TABLE atoll.f{} ALTER COLUMN email TYPE varchar(3)", at.fragment);
     server.run("postgres", &alter).await?;
@@ -254,7 +254,7 @@ async fn honors_sslmode() -> TestResult {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
-    // Verification against a different authority fails.
+    // Verification against an unrelated CA fails.
     let other = tempfile::NamedTempFile::new()?;
     std::fs::write(other.path(), OTHER_AUTHORITY)?;
     let url = format!(

@@ -1,4 +1,4 @@
-//! Tests of fencing ended node incarnations at an external database that all nodes access directly.
+//! Tests of fencing a node's ended incarnations at an external database that all nodes access directly.
 
 use crate::faults::create_accounts;
 use crate::fixture::{TestResult, begin, definition, insert, key};
@@ -21,7 +21,7 @@ async fn check_fencing(open: impl Fn(u64, u32) -> Result<Arc<dyn Site>>) -> Test
     let too_late = writing(&lost, 10).await?;
     let (other, foreign) = (writing(&next, 11).await?, writing(&other_cluster, 12).await?);
     present.fence_incarnations(FenceTarget::Incarnation(1)).await?;
-    // Its locks are released immediately.
+    // The fenced incarnation's locks are released immediately.
     writing(&present, 10).await?.commit().await?;
     assert!(too_late.commit().await.is_err());
     other.commit().await?;

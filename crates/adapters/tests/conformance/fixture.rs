@@ -58,7 +58,7 @@ pub fn engine() -> CheckResult<(Arc<EmbeddedEngine>, TempDir)> {
 /// The storage behind the sites.
 enum Backend {
     Store,
-    /// A store on another node, which listens until this is dropped.
+    /// A store on another node, whose server listens until this value is dropped.
     Node {
         _listening: Option<GrpcServer>,
     },
@@ -85,7 +85,7 @@ impl Fixture {
         Ok(Fixture { sites, capabilities: EMBEDDED, server: Backend::Store, databases: vec![], _dir: Some(dir) })
     }
 
-    /// Creates embedded sites on another node. `listen` serves its handlers and returns the transport that reaches it.
+    /// Creates embedded sites on another node. `listen` serves that node's RPC handlers and returns its endpoint.
     pub async fn remote(
         listen: impl AsyncFnOnce(RpcHandlers) -> CheckResult<RemoteEndpoint>,
     ) -> std::result::Result<Self, Box<dyn std::error::Error>> {
@@ -184,7 +184,7 @@ impl Fixture {
     }
 }
 
-/// Returns an incarnation state in which none has ended.
+/// Returns a receiver that reports no ended incarnations.
 pub fn no_ended_incarnations() -> watch::Receiver<Incarnations> {
     watch::channel(Incarnations::default()).1
 }
@@ -241,7 +241,7 @@ pub fn index(id: u16, name: &str, columns: &[u16], unique: bool) -> Index {
     }
 }
 
-/// Builds a table whose key consists of its first `key` columns.
+/// Builds a table whose primary key consists of its first `key` columns.
 pub fn table(name: &str, columns: Vec<Column>, key: usize, indexes: Vec<Index>) -> Table {
     Table {
         id: RelationId(fresh_id()),

@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 /// The delay before a site is probed, and the timeout of the probe.
 const OPTIONS: [(&str, &str); 2] = [("busy_check", "300ms"), ("connect_timeout", "300ms")];
 
-/// A timeout far longer than those.
+/// The test's own timeout, far longer than those in `OPTIONS`.
 const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Keeps a server process stopped until this is dropped.
+/// A guard that keeps a server process stopped until it is dropped.
 struct StoppedServer(u32);
 
 impl StoppedServer {
@@ -42,7 +42,7 @@ impl StoppedServer {
         std::iter::once(id).chain(children.split_whitespace().map(str::to_owned)).collect()
     }
 
-    /// Sends a signal to all of them. A failure is detected later by the test.
+    /// Sends a signal to the process and its children. Errors are ignored, because the test detects them later.
     fn signal(&self, signal: &str) {
         let _ = Command::new("kill").arg(signal).args(self.processes()).status();
     }
@@ -90,7 +90,8 @@ async fn check_hang_is_detected(site: &Arc<dyn Site>, process: Option<u32>) -> T
     assert_eq!(failure(fetched), Some(ErrorKind::SiteUnavailable));
     let committed = committed.expect_err("the server did not respond");
     assert_eq!(committed.outcome(), Outcome::Indeterminate, "{committed:?}");
-    // The failure is now either recorded or detected once more by the site's other pool.
+    // The next request fails quickly, either with the recorded error or after the site's other pool has detected the
+    // hang.
     let began = Instant::now();
     assert_eq!(
         failure(begin(site, Isolation::ReadCommitted).await?.get(&at, &second).await),

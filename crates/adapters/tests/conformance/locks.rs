@@ -83,8 +83,8 @@ pub async fn changed_rows(world: &Fixture) -> TestResult {
         branch.rollback();
     }
 
-    // The writer started before the statement and changed the row after a savepoint. The next statement must see the
-    // row as unchanged, even while an older transaction is still running.
+    // `other` starts before the statement and changes the row after a savepoint. Once `other` has committed, the
+    // following statement must see the row as unchanged, even while an older transaction is still running.
     let (earlier, other) = (world.begin(Isolation::ReadCommitted).await?, world.begin(Isolation::ReadCommitted).await?);
     set(&*earlier, &at, 1, 7).await?;
     set(&*other, &at, 2, 7).await?;
@@ -109,7 +109,7 @@ pub async fn changed_rows(world: &Fixture) -> TestResult {
     other.commit().await?;
     let gone = lock(&*branch, &at, 4).await?;
     assert!(gone.locked && gone.changed && gone.row.is_none(), "{gone:?}");
-    // The next statement does not report it as changed.
+    // The next statement does not report the deleted row as changed.
     branch.begin_statement();
     assert!(!lock(&*branch, &at, 4).await?.changed);
     Ok(())

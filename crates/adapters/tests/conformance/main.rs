@@ -1,5 +1,5 @@
-//! The conformance suite of the [`Site`](atoll_ports::site::Site) trait. It checks the contract on every engine, and
-//! the handling of network faults on those that are remote.
+//! The conformance suite of the [`Site`](atoll_ports::site::Site) trait. Checks the contract on every engine, and the
+//! handling of network faults on remote engines.
 
 mod answers;
 mod caches;

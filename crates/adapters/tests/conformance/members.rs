@@ -231,7 +231,7 @@ async fn rejects_mysql_replicas() -> TestResult {
         let seen = if is_mysql { &source } else { "it replicates from another server" };
         let generic_fix = assert_rejected(plain.check_member().await, &[seen]);
         let fix = assert_rejected(site.check_member().await, &[&source]);
-        // A server that has replicas is accepted.
+        // A server that is the source of replication is accepted.
         mysql(1, &primary.url("app"), &[])?.check_member().await?;
         // Without the privilege, MariaDB does not reveal the names of its replication connections.
         replica.run("app", if name.is_empty() { &fix } else { &generic_fix }).await?;

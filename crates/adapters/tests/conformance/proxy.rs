@@ -8,10 +8,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 /// Starts a proxy that, once armed, closes a connection instead of delivering the response to a message that contains
-/// `at`.
+/// `trigger`.
 ///
-/// `ends` returns true if the given bytes complete a response. Closing earlier could make the server stop partway
-/// through.
+/// `is_response_complete` returns true if the given bytes complete a response. Closing earlier could make the server
+/// stop partway through.
 pub async fn cutting_proxy(
     to: SocketAddr,
     at: &'static str,

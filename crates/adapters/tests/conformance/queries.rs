@@ -62,7 +62,7 @@ pub async fn query_rows(branch: &dyn Branch, query: SiteQuery) -> Result<Vec<Row
 }
 
 pub async fn run_query(world: &Fixture, query: SiteQuery) -> Result<Vec<Row>> {
-    // A query that the site can translate must also run.
+    // Check that the site can translate the query, then run it.
     world.first_site().statement(&query)?;
     query_rows(&*world.begin(Isolation::ReadCommitted).await?, query).await
 }
@@ -164,7 +164,7 @@ pub async fn unsupported_queries(world: &Fixture) -> TestResult {
     }
     let branch = world.begin(Isolation::ReadCommitted).await?;
     if world.first_site().supports_query_pushdown() {
-        // A remote node has no executor in these tests, and reports that when it receives the query.
+        // A remote node has no query executor in these tests, so it rejects the query on receipt.
         assert_eq!(failure(query_rows(&*branch, counted).await), Some(ErrorKind::NotSupported));
         return Ok(());
     }
@@ -215,7 +215,7 @@ pub async fn texts(world: &Fixture) -> TestResult {
         let got = run_query(world, SiteQuery { group: Some(vec![]), ..values(&at, extremes.to_vec()) }).await?;
         assert_eq!(got, [[text(""), text("ä")]]);
     }
-    // Computed text is compared in the same way.
+    // Computed text is also compared bytewise.
     let case = SiteExpr::Case {
         branches: vec![(SiteExpr::IsNull(Box::new(column_ref(&at, 1))), text_literal("NULL\\"))],
         otherwise: Some(Box::new(column_ref(&at, 1))),
@@ -328,7 +328,8 @@ pub async fn orders(world: &Fixture) -> TestResult {
     Ok(())
 }
 
-/// `(id int primary key, i2, i4, i8, n numeric(12,3), m numeric, f4, f8)`
+/// Creates a table with an integer key and one column of each numeric type, including extreme values and a row of
+/// NULLs.
 async fn numbers_table(world: &Fixture) -> Result<Replica> {
     let types = [
         SqlType::Int2,
@@ -604,7 +605,7 @@ pub async fn no_rows(world: &Fixture) -> TestResult {
     Ok(())
 }
 
-/// Checks strings that differ only after the prefix that a server may compare.
+/// Checks strings that differ only after a long prefix, because a server may compare only a prefix.
 pub async fn long_texts(world: &Fixture) -> TestResult {
     if !executes_queries(world) {
         return Ok(());

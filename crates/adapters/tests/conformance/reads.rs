@@ -160,7 +160,7 @@ pub async fn committed_rows(world: &Fixture) -> TestResult {
     for (row, wanted) in read.into_iter().zip(&sets) {
         let (row, whole) = (row.expect("the row exists"), account(3, "3@x", 100));
         assert_eq!(row.len(), whole.len());
-        assert!(wanted.iter().all(|at| row[*at] == whole[*at]), "{wanted:?}: {row:?}");
+        assert!(wanted.iter().all(|position| row[*position] == whole[*position]), "{wanted:?}: {row:?}");
     }
     // Cancelling some reads does not affect the others.
     for gone in 0..12 {
@@ -203,7 +203,7 @@ fn order(a: &Value, b: &Value) -> Ordering {
     }
 }
 
-/// Compares an index entry with a bound, which may be a prefix.
+/// Compares an index entry with a bound, which may be a prefix of the entry.
 fn compare_with_bound(entry: &[Value], bound: &[Value]) -> Ordering {
     entry.iter().zip(bound).map(|(a, b)| order(a, b)).find(|o| o.is_ne()).unwrap_or(Ordering::Equal)
 }

@@ -35,7 +35,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 pub struct RemoteEndpoint {
     pub transport: Arc<dyn Transport>,
     pub address: String,
-    /// The gRPC server, which stops when this is dropped.
+    /// The gRPC server, which stops when it is dropped.
     pub server: Option<GrpcServer>,
 }
 
@@ -304,8 +304,8 @@ async fn reconnects_after_restart_between_requests() -> TestResult {
     Ok(())
 }
 
-/// Losing the node fails an open scan and an open transaction and releases their locks. The site is usable again once
-/// the node returns.
+/// Losing the connection to the node fails an open scan and an open transaction and releases their locks. The site is
+/// usable again once the node is reachable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recovers_after_partition_or_restart() -> TestResult {
     let nodes = Nodes::new()?;
@@ -398,7 +398,8 @@ async fn newer_epoch_fences_old_coordinator() -> TestResult {
     Ok(())
 }
 
-/// A fenced incarnation cannot change anything, even if it has not noticed. The node's next incarnation can.
+/// A fenced incarnation cannot change anything, even before it detects that it is fenced. The node's next incarnation
+/// can write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fences_ended_incarnation() -> TestResult {
     let nodes = Nodes::new()?;

@@ -114,7 +114,7 @@ pub async fn dropping_rolls_back(world: &Fixture) -> TestResult {
     waiter.commit().await?;
     assert_eq!(world.rows(&at).await?, [account(1, "1@x", 5), account(8, "8@x", 2)]);
 
-    // The same holds for a branch that is waiting for a lock.
+    // A branch that is dropped while it waits for a lock also releases its locks.
     let holder = world.begin(Isolation::ReadCommitted).await?;
     lock(&*holder, &at, 1).await?;
     let waiting = world.first_site().begin(BranchOptions::default()).await?;
@@ -128,7 +128,7 @@ pub async fn dropping_rolls_back(world: &Fixture) -> TestResult {
     Ok(())
 }
 
-/// Checks that another task can roll a branch back at any step of a call.
+/// Checks that another task can roll a branch back at any await point of a call.
 pub async fn rollback_during_a_call(world: &Fixture) -> TestResult {
     for steps in 1..8 {
         // Use a new table, so that statements have to be prepared first.
@@ -307,7 +307,7 @@ pub async fn failed_calls(world: &Fixture) -> TestResult {
     branch.apply(&at, vec![insert(7, "7@x", 1)]).await?;
     let violation = branch.apply(&at, vec![insert(8, "8@x", 1), insert(9, "1@x", 1)]).await;
     assert_eq!(failure(violation), Some(ErrorKind::UniqueViolation));
-    // The engine may commit the earlier calls or not, but must report which it did.
+    // The engine may commit the earlier calls or roll them back, but the commit's result must report which.
     let committed = branch.commit().await.is_ok();
     let left = world.rows(&at).await?;
     assert!(!ids(&left).contains(&Value::Int4(8)), "part of a failed call was committed");

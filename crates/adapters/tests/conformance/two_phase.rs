@@ -72,7 +72,7 @@ pub async fn prepared_branch_keeps_locks(world: &Fixture) -> TestResult {
     set(&*other, &at, 1, 3).await?;
     other.commit().await?;
 
-    // A branch that got none of its requested locks must either report that it has none or be preparable.
+    // A branch that got none of its requested locks must either report that it holds no locks or accept a prepare.
     let holder = world.begin(Isolation::ReadCommitted).await?;
     lock(&*holder, &at, 1).await?;
     let empty = world.begin(Isolation::ReadCommitted).await?;

@@ -22,8 +22,8 @@ fn window_aggregate(
     window(WindowFunction::Aggregate(function, argument.map(Box::new)), partition, order)
 }
 
-/// Builds the expected result for the table of strings. `row` gets each row's id, its string, and the number of smaller
-/// strings.
+/// Builds the expected result for the table of strings. `row` receives each row's id, its string, and the number of
+/// distinct smaller strings.
 fn expected(row: impl Fn(i32, Option<(&str, i64)>) -> Row) -> Vec<Row> {
     let mut texts = TRICKY_STRINGS.to_vec();
     texts.sort_unstable();

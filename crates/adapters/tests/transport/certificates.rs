@@ -1,4 +1,4 @@
-//! Tests with certificates that belong to another node or authority, have expired, or are missing.
+//! Tests with certificates that belong to another node, were issued by another CA, have expired, or are missing.
 
 use crate::fixture::{
     CLIENT, CLUSTER, HOUR, SERVER, TEST_TIMEOUT, TestResult, echo, options, sites, start_server, tls, within_timeout,
@@ -37,7 +37,7 @@ async fn rejects_certificate_from_another_authority() -> TestResult {
         ask(&node, CLIENT, Some(tls(&theirs, CLIENT)?)).await,
         "presented a certificate that was not issued by",
     )?;
-    // A client that trusts the server's authority but has a foreign certificate is rejected by the server.
+    // The server rejects a client whose certificate is from another CA, even if the client trusts the server's CA.
     let foreign = theirs.issue(CLIENT, &[], HOUR)?;
     let both = [ours.certificate(), theirs.certificate()].concat();
     let foreign = PeerTls::from_pem(both.as_bytes(), foreign.certificate.as_bytes(), foreign.key.as_bytes())?;

@@ -1,4 +1,5 @@
-//! Tests of how detours are established and removed. The conformance suite checks message delivery over them.
+//! Tests of how detours (routes through a relay node) are established and removed. The conformance suite checks message
+//! delivery over them.
 
 use crate::fixture::{
     CLIENT, RELAY, SERVER, TEST_TIMEOUT, TestResult, heartbeats, unary_handler, wait_for_detour, with_relay,
@@ -12,7 +13,8 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Starts three nodes that have reached each other. Each responds on [`Service::Sites`] with the sender's id.
+/// Starts a client, a server and a relay, and connects the client to the other two. Each node responds on
+/// [`Service::Sites`] with the sender's id.
 async fn start_three_nodes() -> TestResult<(Network, Detours)> {
     let network = Network::default();
     let node = |id: NodeId, address: &str| {
@@ -82,7 +84,7 @@ async fn finds_new_relay_when_relay_fails() -> TestResult {
     wait_for_detour(&client, "answering").await?;
     network.kill("between");
     let outcome = client.call("answering", Service::Sites, Bytes::new(), TEST_TIMEOUT).await;
-    // The relay's failure must not be reported as a refusal by the destination.
+    // The relay's failure must not be reported as a connection refused by the destination.
     assert!(matches!(outcome, Err(RpcError::Unreachable(_))), "{outcome:?}");
     let fourth = Detours::around(network.transport(NodeId(4), "fourth"));
     network.listen("fourth", with_relay(&fourth, heartbeats()));

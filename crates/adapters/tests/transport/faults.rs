@@ -159,7 +159,7 @@ async fn detects_hung_peer() -> TestResult {
     assert!(matches!(&received, Some(Err(error)) if error.kind() == ErrorKind::SiteUnavailable), "{received:?}");
     let received = within_timeout("keepalive timeout on the server", reports.recv()).await?.flatten();
     assert!(matches!(&received, Some(Err(error)) if error.kind() == ErrorKind::SiteUnavailable), "{received:?}");
-    // The kernel still accepts connections.
+    // The kernel still accepts new connections, but their handshake times out.
     let outcome = ask(&transport, &proxy.address, "?").await;
     assert!(matches!(outcome, Err(RpcError::Unreachable(_))), "{outcome:?}");
     Ok(())

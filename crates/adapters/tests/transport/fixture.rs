@@ -25,7 +25,7 @@ pub const CLIENT: NodeId = NodeId(1);
 /// The id of the server node.
 pub const SERVER: NodeId = NodeId(2);
 
-/// The id of a node that reaches both.
+/// The id of the relay node, which can reach both the client and the server.
 pub const RELAY: NodeId = NodeId(3);
 
 pub const HOUR: Duration = Duration::from_secs(3600);

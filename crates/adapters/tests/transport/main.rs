@@ -1,4 +1,4 @@
-//! The conformance suite of the [`Transport`](atoll_ports::transport::Transport) trait. It checks the contract on every
+//! The conformance suite of the [`Transport`](atoll_ports::transport::Transport) trait. Checks the contract on every
 //! implementation, and the handling of faults on a real network.
 
 mod certificates;

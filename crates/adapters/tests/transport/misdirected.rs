@@ -19,7 +19,8 @@ async fn rejects_request_addressed_to_another_member() -> TestResult {
 
     let rejected = transport.call(&other_member, Service::Consensus, Bytes::from_static(b"?"), within).await;
     assert!(matches!(&rejected, Err(RpcError::Unreachable(e)) if e.message().contains("another node")), "{rejected:?}");
-    // The node has no handlers, so a request that gets that far fails with its error.
+    // A request to an address that names no other member is accepted. It then fails with a remote error, because the
+    // node has no handlers.
     let served = transport.call(&alias, Service::Consensus, Bytes::from_static(b"?"), within).await;
     assert!(matches!(served, Err(RpcError::Remote(_))), "{served:?}");
     Ok(())

@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// The proxy flips one bit of this byte sequence wherever it appears.
+/// The byte sequence in which the proxy flips one bit, wherever it appears.
 pub const FRAGILE: &[u8] = b"fragile";
 
 /// A proxy for one target address.

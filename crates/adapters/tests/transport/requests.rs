@@ -89,7 +89,8 @@ pub async fn handlers_are_not_cancelled(world: &Fixture) -> TestResult {
         response = world.ask(&node, "?") => return Err(format!("{response:?}").into()),
         () = started.notified() => {}
     }
-    // The client has cancelled. Once a later request has a response, the cancellation has reached the server.
+    // The client has cancelled its request. Once a later request has a response, the cancellation has reached the
+    // server.
     let response = world.transport.call(&node, Service::Transactions, Bytes::new(), TEST_TIMEOUT).await;
     assert!(matches!(response, Err(RpcError::Remote(_))), "{response:?}");
     resume.notify_one();

@@ -175,7 +175,7 @@ pub async fn one_way(world: &Fixture) -> TestResult {
     reported(&mut reports, "closed").await
 }
 
-/// Checks that a handler that only sends, as for a scan, notices when the client drops the stream.
+/// Checks that a handler that only sends, as for a scan, detects that the client has dropped the stream.
 pub async fn send_only_handler_notices_drop(world: &Fixture) -> TestResult {
     let (report, mut reports) = mpsc::unbounded_channel();
     let node = stream_handler(move |_, stream| {
@@ -236,7 +236,7 @@ pub async fn slow_readers(world: &Fixture) -> TestResult {
         assert_eq!(next(&mut other.incoming).await?, message(number));
     }
     assert!(sent.load(Ordering::Relaxed) < slow.len() * MESSAGES / 2, "the senders were not throttled");
-    // No blocked message is lost.
+    // The messages that were held back by flow control all arrive.
     let mut one = slow.swap_remove(0);
     drop(slow);
     for number in 0..MESSAGES {

@@ -90,7 +90,7 @@ enum DemoError {
     Start(#[from] StartError),
     #[error(transparent)]
     Node(#[from] NodeError),
-    #[error("{doing}: {source}")]
+    #[error("{action}: {source}")]
     Statement { doing: String, source: ClientError },
     #[error(transparent)]
     Client(#[from] ClientError),
@@ -128,7 +128,7 @@ async fn demo(args: DemoArgs) -> Result<(), DemoError> {
         ));
     }
     let mut signals = StopSignals::listen()?;
-    // Declared first, so that it is dropped after the server has released it.
+    // The temporary directory is declared before the server, so that it is removed after the server has released it.
     let (data, _temporary) = match &args.data {
         Some(data) => (data.clone(), None),
         None => {
@@ -219,7 +219,7 @@ impl DemoServer {
     }
 }
 
-/// Returns `wanted` if it is free. Otherwise prints a message and returns port 0 on the same host.
+/// Returns `preferred` if it is free. Otherwise prints a message and returns port 0 on the same host.
 fn free_or_any(clients: &str, wanted: SocketAddr) -> SocketAddr {
     match TcpListener::bind(wanted) {
         Ok(_) => wanted,
@@ -399,7 +399,7 @@ async fn run_queries(client: &mut Client) -> Result<(), DemoError> {
         printer.end(&mut out)?;
         writeln!(
             out,
-            "{:.1} ms, {:.1} ms on the second run. The plan shows what each site was asked for:",
+            "{:.1} ms, {:.1} ms on the second run. The plan shows the work sent to each site:",
             first, again
         )?;
         let plan = client.query(&format!("EXPLAIN {sql}")).await.map_err(fail)?;

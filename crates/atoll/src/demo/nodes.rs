@@ -139,7 +139,7 @@ impl Nodes {
         Ok(least)
     }
 
-    /// Returns the number of nodes with a site, according to the node at `at`.
+    /// Returns the number of nodes with a site, according to the node at `address`.
     async fn sites(&self, at: SocketAddr) -> Result<usize, ClientError> {
         let mut client = Target::parse(&format!("postgres://atoll@{at}/atoll"))?.connect().await?;
         let found = client.query("SELECT DISTINCT node FROM atoll.sites WHERE node IS NOT NULL").await?;

@@ -1,7 +1,7 @@
 //! Escapes control characters in the log, for every message and field.
 //!
 //! Invariant: an event is one line, and no value can send a control sequence to the terminal that shows the log. Call
-//! sites therefore log names from clients as they are.
+//! sites can therefore log client-supplied names without escaping them.
 
 use std::fmt::{self, Write};
 

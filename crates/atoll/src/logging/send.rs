@@ -135,7 +135,7 @@ mod tests {
     use std::time::Instant;
     use tracing_subscriber::prelude::*;
 
-    /// Answers one request with this status line and these headers. Returns the time just before the response.
+    /// Responds to one request with this status line and these headers. Returns the time just before the response.
     fn respond(listener: &TcpListener, head: &str) -> Instant {
         let (mut stream, _) = listener.accept().expect("the sender connects");
         let mut request = BufReader::new(stream.try_clone().expect("a second handle"));

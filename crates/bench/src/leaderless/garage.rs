@@ -117,10 +117,10 @@ impl<'a> Garage<'a> {
         })
     }
 
-    /// Makes the other nodes synchronize the third one now, instead of at their next periodic comparison. Can only be
-    /// called once.
+    /// Makes the other nodes synchronize with the third one now, instead of at their next periodic comparison. Can only
+    /// be called once.
     pub async fn repair(&self) -> Result<(), BenchError> {
-        // A node that ran so briefly may not have stored its peers.
+        // Reconnect the third node, because it ran only briefly and may not have stored its list of peers.
         let address = self.run_command(2, "node id --quiet").await?;
         for at in [0, 1] {
             self.run_command(at, &format!("node connect {address}")).await?;

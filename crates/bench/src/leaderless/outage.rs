@@ -33,7 +33,8 @@ struct OutageWrites {
 
 struct OutageResult {
     written: OutageWrites,
-    /// The time from the restart until the node responds. The next field is the time until it has caught up, if it did.
+    /// The time from the restart until the node responds. `caught_up_after` is the time until it has caught up, if it
+    /// did.
     responds_after: Duration,
     caught_up_after: Option<Duration>,
     received_bytes: Option<f64>,

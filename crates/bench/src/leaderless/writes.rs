@@ -1,6 +1,7 @@
-//! Measures the cost of a single client's writes: client latency, and CPU time on its node and on the two followers.
+//! Measures the cost of a single client's writes: client latency, and CPU time on the client's node and on the two
+//! other nodes.
 //!
-//! Invariant: the followers have caught up before their CPU time is read.
+//! Invariant: the other nodes have caught up before their CPU time is read.
 
 use std::ops::RangeFrom;
 use std::time::{Duration, Instant};

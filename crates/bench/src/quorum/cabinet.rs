@@ -63,7 +63,7 @@ the first follower, twice that for the second, and so on.",
     Ok(table)
 }
 
-/// Proxies connections to `port`, delaying client-to-server traffic by `by`.
+/// Proxies connections to `port`, delaying client-to-server traffic by `latency`.
 async fn delay(listener: TcpListener, port: u16, by: Duration) {
     while let Ok((client, _)) = listener.accept().await {
         // Errors are ignored. The client sees the connection close.

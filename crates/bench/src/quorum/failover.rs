@@ -1,4 +1,4 @@
-//! Measures how long a group rejects writes after `kill -9` of its leader.
+//! Measures how long a replica group rejects writes after `kill -9` of its leader.
 //!
 //! Invariant: before each kill, all three members are voting and caught up, and the client is connected to a process
 //! that survives the kill.
@@ -56,7 +56,7 @@ updates of one client, measured until another member is the leader."
     Ok(table)
 }
 
-/// Measures failover with external database servers as members, each given with its URL.
+/// Measures write downtimes for a group whose members are external database servers, each given as a URL and a process.
 async fn external_server_gaps(
     engine: &str,
     members: Vec<(String, Process)>,
@@ -71,8 +71,8 @@ async fn external_server_gaps(
     gaps(SERVER_SITES, &mut processes, [&atoll; 3], kills).await
 }
 
-/// Kills the current leader `kills` times and returns each downtime in milliseconds. `survivors` has the server to
-/// query while the corresponding site is down.
+/// Kills the current leader `kills` times and returns each downtime in milliseconds. `survivors[i]` is the server to
+/// query while `sites[i]` is down.
 async fn gaps(
     sites: [&str; 3],
     processes: &mut [Process],
@@ -86,7 +86,8 @@ async fn gaps(
         term::eprint_line(format_args!("quorum, failover: kill {kill} of {kills}"));
         for survivor in survivors {
             retry_until_ok(async || {
-                // Retry the restart, because PostgreSQL does not start while child processes of its previous run exist.
+                // Retry the restart, because PostgreSQL does not start while child processes of the killed server
+                // exist.
                 processes.iter_mut().try_for_each(Process::restart_if_exited)?;
                 check_count(survivor, count_healthy, sites.len()).await
             })

@@ -68,7 +68,7 @@ pub struct RoundResult {
     client_us: f64,
 }
 
-/// Writes with `clients` clients for `span`.
+/// Measures writes from `clients` concurrent clients for the given duration.
 pub async fn measure_round(store: Store<'_>, clients: usize, span: Duration) -> Result<RoundResult, BenchError> {
     let writers = try_join_all((0..clients).map(|_| Writer::connect(store))).await?;
     let used = || processor_seconds(Some(std::process::id()));

@@ -308,14 +308,14 @@ impl Client {
     }
 }
 
-/// Formats `name` as an SQL identifier, quoting it if necessary.
+/// Formats `name` as a SQL identifier, quoting it if necessary.
 pub fn quote_ident(name: &str) -> String {
     let plain = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
     if plain && !RESERVED.contains(&name) { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
-/// Formats `text` as an SQL string literal.
+/// Formats `text` as a SQL string literal.
 pub fn quote_literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }

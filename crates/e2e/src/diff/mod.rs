@@ -23,7 +23,7 @@ use std::fmt;
 pub struct Statement {
     /// The text for PostgreSQL.
     pub sql: String,
-    /// The statements for Atoll, if they differ, such as a table with its fragments.
+    /// The statements to run on Atoll instead of `sql`, such as a `CREATE TABLE` followed by its partitions.
     pub atoll: Option<Vec<String>>,
     /// The parameter values in text format.
     pub parameters: Option<Vec<Option<String>>>,
@@ -85,7 +85,7 @@ pub enum Dialect {
     Atoll,
 }
 
-/// The tables that a program can use, with children last.
+/// The tables that a program can use. Child tables come after their parent.
 const TABLES: [&str; 3] = ["t0", "t1", "t2"];
 
 /// The statements generated from a seed.
@@ -93,7 +93,8 @@ const TABLES: [&str; 3] = ["t0", "t1", "t2"];
 pub struct Program {
     /// All statements, including those that create and fill the tables.
     pub statements: Vec<Statement>,
-    /// True if query results stay deterministic when parts of the queries are removed.
+    /// True if query results stay deterministic when parts of the queries are removed, so that a failing query can be
+    /// minimized.
     is_reducible: bool,
 }
 
@@ -155,7 +156,7 @@ impl Program {
 /// A difference between the two servers.
 #[derive(Debug)]
 pub struct Difference {
-    /// The index of the statement.
+    /// The index in the program of the statement whose results differ.
     pub at: usize,
     /// The results from both servers.
     pub text: String,
@@ -166,10 +167,10 @@ pub struct Difference {
 pub struct Tally {
     /// Statements with the same result on both servers.
     pub same: usize,
-    /// The subset of those that failed on both.
+    /// Statements that failed on both servers with the same error class. They also count as matching.
     pub failed: usize,
-    /// Statements that Atoll rejects as unsupported (0A000), and which were therefore not sent to PostgreSQL, or that
-    /// it wrongly rejects as invalid.
+    /// Statements that Atoll rejects as unsupported (0A000), which are not sent to PostgreSQL. Also counts valid
+    /// statements that Atoll wrongly rejects as invalid.
     pub unsupported: usize,
 }
 
@@ -200,10 +201,11 @@ impl fmt::Debug for Pair<'_> {
 }
 
 impl Pair<'_> {
-    /// Runs a program on both servers. Drops the tables of any earlier program first, and leaves its own in place.
+    /// Runs a program on both servers. Drops the tables of any earlier program first, and leaves the new tables in
+    /// place.
     ///
     /// # Errors
-    /// The first difference.
+    /// Returns the first difference between the servers.
     pub fn run(&self, program: &Program) -> Result<Tally, Difference> {
         let connect = |server: &dyn Server, name: &str| {
             server.connect().map_err(|e| Difference { at: 0, text: format!("could not connect to {name}: {e}") })
@@ -249,8 +251,8 @@ impl Pair<'_> {
         Ok(tally)
     }
 
-    /// Minimizes a failing program by removing statements, and parts of the last one, while the difference remains. The
-    /// number of runs is bounded.
+    /// Minimizes a failing program by removing statements, and parts of the last statement, while the difference
+    /// remains. The number of runs is bounded.
     pub fn shrink(&self, program: &Program, difference: Difference) -> (Program, Difference) {
         let (mut best, mut difference) = (program.clone(), difference);
         best.statements.truncate(difference.at + 1);
@@ -263,7 +265,7 @@ impl Pair<'_> {
                 let mut candidate = best.clone();
                 candidate.statements.drain(from..from + chunk);
                 match self.run(&candidate) {
-                    // Ignore a new difference caused by removing too much, such as a table.
+                    // Ignore a new difference caused by removing a required statement, such as a `CREATE TABLE`.
                     Err(d) if d.at + 1 == candidate.statements.len() && !d.text.contains("42P01") => {
                         (best, difference) = (candidate, d);
                     }

@@ -106,7 +106,7 @@ impl Schema {
                 Table::with_random_placement(rng, n, key, names.into_iter().enumerate().map(column).collect())
             })
             .collect();
-        // Co-location requires that the first table's placement follows from the referencing value.
+        // Co-location requires that the referencing value alone determines the parent row's fragment.
         let can_co_locate = tables[0].key == 1 && tables[0].is_placed_by_reference();
         for table in &mut tables {
             if matches!(table.fragmentation, Fragmentation::Colocated) && !can_co_locate {
@@ -141,8 +141,8 @@ impl Table {
         self.indexes.iter().any(|(unique, at)| *unique && self.columns[*at].name == column)
     }
 
-    /// Returns true if a row's fragment follows from its key, or from the column by whose name other tables reference
-    /// it.
+    /// Returns true if the table is not list- or range-fragmented on a column other than `id` or `ref`. A co-located
+    /// table can then place its rows without looking up their parents.
     fn is_placed_by_reference(&self) -> bool {
         match self.fragmentation {
             Fragmentation::List { column } | Fragmentation::Range { column } => column < 2,

@@ -8,7 +8,7 @@ use crate::wire::{Client, Error, Reply};
 /// Maximum number of candidates to try.
 const MAX_ATTEMPTS: usize = 4000;
 
-/// Minimizes the last statement of a program, unless it makes lasting changes.
+/// Minimizes the last statement of a program, unless that statement makes persistent changes.
 pub fn last_statement(pair: &Pair<'_>, mut program: Program, found: Difference) -> (Program, Difference) {
     let is_repeatable = |s: &mut Statement| s.rolled_back || s.sql.contains("SELECT");
     let Some(last) = program.statements.pop_if(is_repeatable) else { return (program, found) };

@@ -252,7 +252,7 @@ fn console_survives_failure_of_one_of_three_nodes() {
     let cluster = atoll_e2e::cluster::Cluster::start_with(3, &|_| vec![("ATOLL_CORS_ORIGINS", origin.clone())]);
     let has_sites = "SELECT count(DISTINCT node) FROM atoll.sites";
     cluster
-        .eventually("each node has a site", |client| Ok(client.query(has_sites)?.scalar() == Some("3")))
+        .eventually("each node has an embedded site", |client| Ok(client.query(has_sites)?.scalar() == Some("3")))
         .expect("sites should be created");
     let (used, victim) = (cluster.node(1), cluster.node(3).process_id().expect("node should be running"));
     let mut command = Command::new("node");

@@ -40,7 +40,8 @@ fn contents(client: &mut Client) -> [Vec<String>; 2] {
     ["t", "u"].map(|table| rows(client, &format!("SELECT * FROM {table} ORDER BY 1, 2")))
 }
 
-/// Compares each consumer with a client that runs the same statements in one transaction per event.
+/// Compares each consumer with a client that runs the same statements in one transaction per event. `batched` is the
+/// expected value of that column in `atoll.consumers`.
 fn check(cases: &[Case], batched: &str) {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);

@@ -97,7 +97,7 @@ fn listed_origin_can_use_endpoints_but_not_sql() {
     let plain = request(server, &["GET /data/summary"], b"").expect("server should respond");
     assert_lists(&plain, "vary", "origin");
 
-    // The guards against requests without a preflight still apply to other origins.
+    // Other origins are still subject to the CSRF checks on requests that need no preflight.
     assert_eq!(other.send(&["POST /things/2"], "").status, 415);
     assert_eq!(other.send(&["POST /blobs"], "x").status, 403);
 

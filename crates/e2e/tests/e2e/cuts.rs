@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 const NODES: usize = 3;
-/// The minimum duration of a partition. It exceeds the time for which an isolated node may keep acting.
+/// The minimum duration of a partition. It is longer than the time for which an isolated node's lease stays valid.
 const PARTITION_DURATION: Duration = Duration::from_secs(4);
 /// The longest allowed write stall on the majority side of a partition. Stalls of about 2 s are expected.
 const MAX_WRITE_STALL: Duration = Duration::from_secs(10);
@@ -83,7 +83,7 @@ fn survives_network_partitions() -> TestResult {
     println!("\nnodes {b} and {c} are partitioned from each other (coordinator: {a})");
     run_with_partition(&cluster, &mut tellers, &both(b, c), &all_nodes)?;
 
-    // Requests that two nodes started through a relay must recover quickly when the relay is partitioned.
+    // Requests between two nodes that were relayed by the third must recover quickly when that relay is partitioned.
     let [coordinator, relay, other] = roles()?;
     println!("\nnode {relay}, which relayed between coordinator {coordinator} and node {other}, is partitioned");
     both(coordinator, other).iter().try_for_each(|(from, to)| cluster.network().cut(*from, *to))?;

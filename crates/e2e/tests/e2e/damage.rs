@@ -18,7 +18,7 @@ fn rejects_second_process_on_same_data_directory() {
     assert_eq!(reply.scalar(), Some("1"));
 }
 
-/// Runs `atoll serve` on `data`. If it exits within `time`, returns whether it succeeded, and its output.
+/// Runs `atoll serve` on `data`. If it exits within `timeout`, returns whether it succeeded, and its output.
 fn serve(data: &Path, time: Duration) -> Option<(bool, String)> {
     let log = tempfile::NamedTempFile::new().expect("should create the log file");
     let output = log.reopen().expect("should reopen the log file");
@@ -140,8 +140,8 @@ fn full_disk_returns_error() {
         let reply = client.query("SELECT count(*) FROM growing").expect("reads should keep working");
         reply.scalar().and_then(|t| t.parse().ok()).expect("result should be a number")
     };
-    // If the failed statement's commit outcome was unknown, its rows may be present after a restart, but only all of
-    // them.
+    // If the failed statement's commit outcome was unknown, its rows may be present after a restart, but either all or
+    // none of them.
     let possible = [acknowledged, acknowledged + 500];
     let mut other = atoll.connect().expect("server should accept new connections");
     assert!(possible.contains(&count(&mut other)), "{} rows after {acknowledged}", count(&mut other));

@@ -49,8 +49,8 @@ fn news_on_two_postgresql_servers() {
     {
         assert!(text.contains(expected), "{expected:?} is missing:\n{text}");
     }
-    // Check the query sent to a server and the fragments on each. Reads are colocated with their users, and read counts
-    // are stored on both servers.
+    // Check the query sent to a server and the fragments on each server. The table `reads` is co-located with `users`,
+    // and `be_read` is stored on both servers.
     assert_lines(
         &text,
         &[

@@ -52,7 +52,7 @@ impl Example {
         Err(format!("the script exited early:\n{}", example.lines.join("\n")).into())
     }
 
-    /// Runs the printed command that contains `words` and returns its output as JSON.
+    /// Finds the command in the script's output that contains `words`, runs it, and returns its output as JSON.
     fn run(&self, words: &str) -> TestResult<Value> {
         let line = self.lines.iter().find(|line| line.contains(words)).ok_or(format!("no line contains {words}"))?;
         let output = Command::new("bash").args(["-c", line]).env("no_proxy", "localhost").output()?;

@@ -35,8 +35,8 @@ fn site(cluster: &Cluster, id: usize) -> TestResult<String> {
     Ok(reply.scalar().ok_or("node has no site")?.to_owned())
 }
 
-/// Injects a fault while a client writes through each of `nodes`, and keeps writing briefly afterwards. Each client
-/// checks that the next node returns what it has written.
+/// Injects a fault while a client writes through each of `nodes`, and keeps writing briefly afterwards. After each
+/// write, the client checks that a read through the next node in `nodes` returns the new value.
 fn with_concurrent_writes<T>(
     cluster: &mut Cluster,
     nodes: &[usize],
@@ -319,8 +319,8 @@ fn node_reports_full_disk() -> TestResult {
     })?;
     cluster.eventually("inserts succeed again", |_| rows.insert(&cluster, 3).map(|()| true))?;
 
-    // Now there is no room for cluster metadata either. The node stalls and resumes automatically. Meanwhile its own
-    // clients may get an error that there is no coordinator.
+    // Now there is no room for cluster metadata either. The node stalls, and resumes when space is freed. Meanwhile its
+    // own clients may get an error that there is no coordinator.
     disk.fill(16)?;
     with_concurrent_writes(&mut cluster, &[1, 2], |cluster| {
         rows.assert_inserts_rejected(cluster, &disk, &[1, 2])?;

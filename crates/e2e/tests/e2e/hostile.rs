@@ -64,16 +64,19 @@ fn malformed_frames(server: &dyn Server) {
     let raw: Vec<(&str, Vec<u8>)> = vec![
         ("nothing", vec![]),
         ("one byte", vec![0]),
-        ("a truncated start-up", good[..good.len() - 3].to_vec()),
+        ("a truncated startup message", good[..good.len() - 3].to_vec()),
         ("HTTP", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec()),
-        ("a huge start-up", [i32::MAX.to_be_bytes(), 196_608_i32.to_be_bytes()].concat()),
-        ("a negative start-up", [(-1_i32).to_be_bytes(), 196_608_i32.to_be_bytes()].concat()),
-        ("a start-up with length 0", [0_i32.to_be_bytes(), 196_608_i32.to_be_bytes()].concat()),
+        ("a startup message with a huge length", [i32::MAX.to_be_bytes(), 196_608_i32.to_be_bytes()].concat()),
+        ("a startup message with a negative length", [(-1_i32).to_be_bytes(), 196_608_i32.to_be_bytes()].concat()),
+        ("a startup message with length 0", [0_i32.to_be_bytes(), 196_608_i32.to_be_bytes()].concat()),
         ("protocol 1.0", [8_i32.to_be_bytes(), 65_536_i32.to_be_bytes()].concat()),
         ("protocol 9.0", [8_i32.to_be_bytes(), (9_i32 << 16).to_be_bytes()].concat()),
-        ("a start-up without a terminator", [12_i32.to_be_bytes(), 196_608_i32.to_be_bytes(), *b"user"].concat()),
+        (
+            "a startup message without a terminator",
+            [12_i32.to_be_bytes(), 196_608_i32.to_be_bytes(), *b"user"].concat(),
+        ),
         ("a cancel request for an unknown backend", [16_i32, 80_877_102, 1, 1].map(i32::to_be_bytes).concat()),
-        ("a short cancel", [8_i32, 80_877_102].map(i32::to_be_bytes).concat()),
+        ("a truncated cancel request", [8_i32, 80_877_102].map(i32::to_be_bytes).concat()),
         ("SSL twice", [8_i32, 80_877_103, 8, 80_877_103].map(i32::to_be_bytes).concat()),
         ("GSS", [8_i32, 80_877_104].map(i32::to_be_bytes).concat()),
         ("0xff", vec![0xff; 5000]),
@@ -143,7 +146,7 @@ fn malformed_frames(server: &dyn Server) {
         ("a close with an invalid object type", [message(b'C', b"Zx\0"), message(b'S', b"")].concat()),
         ("a function call", message(b'F', b"\0\0\0\x01\0\0\0\0\0\0")),
         ("many syncs", message(b'S', b"").repeat(1000)),
-        ("a second start-up", good.clone()),
+        ("a second startup message", good.clone()),
     ];
     for (name, bytes) in started {
         let response = exchange(server, &[good.clone(), bytes].concat());

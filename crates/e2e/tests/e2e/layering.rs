@@ -1,5 +1,5 @@
-//! Checks the dependency directions between crates, and that certain dependencies appear in only one version, using
-//! `cargo metadata`.
+//! Uses `cargo metadata` to check the dependency directions between crates, and that certain dependencies appear in
+//! only one version.
 //!
 //! The tables below are authoritative, and `ARCHITECTURE.md` gives the reasons. The tests fail for an unlisted
 //! dependency and also for an unused entry, so the tables cannot become stale. Dev-dependencies are not restricted.
@@ -76,7 +76,7 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("openraft", &["atoll-peers"]),
     ("tonic", &["atoll-adapters"]),
     ("axum", &["atoll-front", "atoll-bench"]),
-    // DataFusion depends on object_store, whose S3 client brings these three into its build.
+    // DataFusion depends on object_store, whose S3 client brings hyper, rustls and reqwest into `atoll-query`.
     ("hyper", &["atoll-http", "atoll-e2e", "atoll-adapters", "atoll-front", "atoll-query", "atoll-bench"]),
     ("rustls", &["atoll-adapters", "atoll-front", "atoll-query", "atoll-tls", "atoll-cli", "atoll-bench"]),
     ("reqwest", &["atoll-adapters", "atoll-query"]),
@@ -115,7 +115,7 @@ const CONFINED: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The crates that assemble a server. They may contain every dependency.
+/// The crates that assemble a server. They may depend on any of the heavy dependencies.
 const TOP_LAYER: &[&str] = &["atoll-server", "atoll-tools", "atoll"];
 
 /// The crates whose top-level modules must not import each other in a cycle.

@@ -224,8 +224,8 @@ fn start_streaming_load(server: &Atoll) -> Child {
     command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("command should start")
 }
 
-/// Interrupts a load that is waiting for input, either once and then closing the input, or twice. Returns its remaining
-/// output.
+/// Sends SIGINT to a load that is waiting for input, and returns the load's remaining output. If `interrupt_count` is
+/// 2, sends a second SIGINT. Otherwise closes the input after the first.
 fn interrupt_load(server: &Atoll, times: usize) -> String {
     query_scalar(server, "TRUNCATE people");
     let mut child = start_streaming_load(server);

@@ -117,11 +117,12 @@ const DATA: [&str; 2] = [
     "INSERT INTO reads VALUES (1, 'u1', 10), (2, 'u1', 20), (3, 'u2', 30), (4, 'u3', 40), (5, 'u4', 50)",
 ];
 
-/// The column names among the cases' words. Atoll's tables at MySQL sites use different column names.
+/// The column names among the expected words. They are not checked at MySQL sites, where Atoll's tables use different
+/// column names.
 const COLUMNS: [&str; 7] = ["uid", "name", "region", "grade", "score", "email", "secs"];
 
-/// Runs the cases over two sites. `named` is true if the sites use Atoll's column names. `received` returns the
-/// statements on Atoll's tables that each server has received since the previous call.
+/// Runs the cases over two sites. `uses_column_names` is true if the sites use Atoll's column names. `received` returns
+/// the statements on Atoll's tables that each server has received since the previous call.
 fn check(sites: [String; 2], named: bool, mut received: impl FnMut() -> [Vec<String>; 2]) {
     let atoll = Atoll::start();
     let mut client = atoll.connect().unwrap_or_else(|e| panic!("could not connect: {e}"));
@@ -166,7 +167,7 @@ fn check(sites: [String; 2], named: bool, mut received: impl FnMut() -> [Vec<Str
     }
 }
 
-/// Returns the statements that `statement` captures in the part of `log` after offset `seen`, and advances the offset.
+/// Returns the statements that `statement` captures in the part of `log` after `log_offset`, and advances the offset.
 fn new_statements(log: &str, seen: &mut usize, statement: &Regex) -> Vec<String> {
     let new = log.get(*seen..).unwrap_or_default();
     *seen = log.len();

@@ -72,7 +72,7 @@ fn check_one_victim(sites: &[&str]) {
     assert_eq!(outcomes.iter().filter(|committed| !**committed).count(), 1, "{sites:?}: {outcomes:?}");
     let mut client = connect(&atoll);
     for n in 0..count {
-        // The transaction that waited for the row updated it last, unless it was the victim.
+        // The row was last updated by the transaction that waited for it, unless that transaction was the victim.
         let wanted_by = (n + count - 1) % count;
         let by = if outcomes[wanted_by] { wanted_by } else { n };
         assert_eq!(

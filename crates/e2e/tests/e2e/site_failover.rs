@@ -24,7 +24,8 @@ const READ_BOTH_SQL: &str = "SELECT here.n, there.n FROM here JOIN there USING (
 /// Statements that update the row on each site.
 const CHANGES: [&str; 2] = ["UPDATE here SET n = n + 1", "UPDATE there SET n = n + 1"];
 
-/// Atoll with two external databases. The second is reached through a forwarder that can be redirected.
+/// Atoll with two external databases, the sites `near` and `far`. The site `far` is reached through a forwarder that
+/// can be redirected.
 struct Fixture {
     atoll: Atoll,
     _near: PostgreSql,

@@ -86,7 +86,8 @@ fn pair_table(client: &mut Client) -> String {
     format!("f{}", rows(client, "SELECT fragment_id FROM atoll.replicas WHERE table_name = 'pair'").remove(0))
 }
 
-/// Starts a copy alongside the original, and checks that only the original can use the site.
+/// Starts a server on a copy of the original's data directory while the original is running, and checks that only the
+/// original can use the site.
 fn assert_copy_is_rejected(original: &Atoll) {
     let mut copy = copy_of(original);
     let mut client = restart(&mut copy);

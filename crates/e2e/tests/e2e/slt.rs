@@ -213,7 +213,8 @@ fn mixed_engines() {
     on_sites(Layout::Engines, Protocol::Simple, || vec![database(&mut postgres), mariadb_database(&mut mariadb)]);
 }
 
-/// The scripts' tables are small, so with embedded sites most of their queries would otherwise bypass the planner.
+/// The scripts' tables are small, so with embedded sites most of their queries would otherwise use the small-plan fast
+/// path and bypass the planner.
 #[test]
 fn without_small_plans() {
     on_fresh_servers(

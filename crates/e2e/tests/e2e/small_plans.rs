@@ -1,5 +1,5 @@
-//! Tests that small plans return the same results as PostgreSQL, whichever access path, join order and row limit an
-//! execution chooses.
+//! Tests that small plans, the fast path for queries over few rows, return the same results as PostgreSQL for every
+//! access path, join order and row limit.
 
 use atoll_e2e::server::{Atoll, PostgreSql};
 use atoll_e2e::sql_helpers::{connect, run};

@@ -83,7 +83,8 @@ fn row_length(data: &[u8], width: usize) -> Result<Option<usize>> {
 }
 
 impl Decoder {
-    /// The binary variant of [`Decoder::decode`]. It consumes all input and buffers what it cannot decode yet.
+    /// Implements [`Decoder::decode`] for the binary format. Consumes all input and buffers the bytes that cannot be
+    /// decoded yet.
     pub(super) fn decode_binary(&mut self, input: &mut &[u8]) -> Result<Option<RecordBatch>, CopyError> {
         let mut data = std::mem::take(&mut self.carry);
         data.extend_from_slice(std::mem::take(input));
@@ -102,7 +103,7 @@ impl Decoder {
         }
     }
 
-    /// Decodes complete rows starting at `at`. Returns true if a batch is full.
+    /// Decodes complete rows starting at `offset`, and advances it. Returns true if a batch is full.
     fn decode_binary_rows(&mut self, data: &[u8], at: &mut usize) -> Result<bool, CopyError> {
         if self.skip_header {
             let known = data.len().min(SIGNATURE.len());
@@ -166,7 +167,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// The binary variant of [`Decoder::finish`].
+    /// Implements [`Decoder::finish`] for the binary format.
     pub(super) fn finish_binary(&mut self) -> Result<Option<RecordBatch>, CopyError> {
         if self.skip_header {
             return Err(self.add_context(bad_format("COPY file signature not recognized"), None, None));

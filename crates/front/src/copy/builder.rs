@@ -27,7 +27,7 @@ pub(super) enum Builder {
     Text(StringBuilder, SqlType),
     Bytea(BinaryBuilder),
     Date(Date32Builder),
-    /// A time, with the type's fractional second precision. The timestamp variants have one too.
+    /// A time, with the type's fractional second precision. The timestamp variants also hold their precision.
     Time(Time64MicrosecondBuilder, Option<u8>),
     Timestamp(TimestampMicrosecondBuilder, Option<u8>),
     TimestampTz(TimestampMicrosecondBuilder, Option<u8>),

@@ -49,7 +49,7 @@ pub struct Decoder {
     bytes: usize,
     /// The line terminator detected so far.
     line_ending: LineEnding,
-    /// Whether lines end with CR LF. Determined from the first line.
+    /// True if lines end with CR LF. Determined from the first line.
     crlf: Option<bool>,
     pub(super) skip_header: bool,
     /// True once the end-of-data marker `\.` has been read. Further input is ignored.
@@ -121,7 +121,7 @@ impl Decoder {
             let Some(end) = self.record_end(input) else {
                 if self.carry.len() + input.len() > MAX_RECORD {
                     let error =
-                        Error::new(ErrorKind::ProgramLimit, format!("a record is longer than {MAX_RECORD} bytes"));
+                        Error::new(ErrorKind::ProgramLimit, format!("COPY row is longer than {MAX_RECORD} bytes"));
                     return Err(self.add_context(error, None, None));
                 }
                 self.carry.extend_from_slice(input);

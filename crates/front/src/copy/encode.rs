@@ -73,7 +73,7 @@ fn write_fields<'a>(
     out.push(b'\n');
 }
 
-/// Escapes `out[at..]` for the text format. Does not copy if nothing needs escaping.
+/// Escapes `out[field_start..]` for the text format. Does not copy if nothing needs escaping.
 fn escape_text(options: &CopyOptions, at: usize, out: &mut Vec<u8>) {
     let special = |b: u8| b == b'\\' || b == options.delimiter || (8..=13).contains(&b);
     if !out[at..].iter().any(|b| special(*b)) {

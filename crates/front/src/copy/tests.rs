@@ -28,7 +28,7 @@ fn columns(types: &[SqlType]) -> (Vec<ResultColumn>, SchemaRef) {
     (columns, Arc::new(Schema::new(fields)))
 }
 
-/// Decodes `data` in chunks, cycling through the sizes in `cuts`.
+/// Decodes `data` in chunks, cycling through `chunk_sizes`.
 fn decode(
     options: &CopyOptions,
     types: &[SqlType],

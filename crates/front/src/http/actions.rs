@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
-/// A function that builds an SQL statement from the request parameters.
+/// A function that builds a SQL statement from the request parameters.
 #[derive(Clone, Copy)]
 pub(super) struct Action(for<'a> fn(&'a Caller<'a>, &mut Parameters) -> Result<ActionStatement<'a>, HttpError>);
 

@@ -71,10 +71,10 @@ impl Authenticator {
         self.login(database, client, headers, uri).await.map(|login| login.user)
     }
 
-    /// Like [`Guard::user`], but also returns the authentication method.
+    /// Like [`Authenticator::user`], but also returns the authentication method.
     ///
     /// # Errors
-    /// See [`Guard::user`].
+    /// See [`Authenticator::user`].
     pub(super) async fn login(
         &self,
         database: &dyn Database,

@@ -98,8 +98,8 @@ pub(super) async fn add(
     Ok((StatusCode::CREATED, location, Json(BlobAnswer { id, bytes, media_type })).into_response())
 }
 
-/// Inserts the row for a blob whose bytes are already stored. Returns the existing blob with the same ID, unless its
-/// bytes have been lost, in which case it is replaced.
+/// Inserts the row for a blob whose bytes are already stored. If a blob with the same ID exists, returns that blob
+/// instead. If the existing blob's bytes have been lost, replaces its row.
 async fn write(database: &dyn Database, startup: Startup, blob: &Blob, site: Option<&Site>) -> Result<Option<Blob>> {
     let mut session = database.connect(startup).await?;
     let mut written = session.add_blob(blob, site, None).await;

@@ -1,9 +1,9 @@
 //! Reads JSON request bodies.
 //!
 //! Invariant: a web page cannot make a browser send a cross-origin request that modifies data. Browsers send a
-//! preflight request before cross-origin JSON, and the server does not approve it. A POST with an `Origin` header must
-//! have a JSON body even where the body is otherwise optional. The exception is an origin that [`cors`] allows for the
-//! route.
+//! preflight request before a cross-origin JSON request, and the server rejects the preflight. A POST with an `Origin`
+//! header must have a JSON body even where the body is otherwise optional. Origins that [`cors`] allows for the route
+//! are exempt.
 
 use super::{HttpError, cors};
 use atoll_model::{Error, ErrorKind};
@@ -17,15 +17,16 @@ use serde::de::DeserializeOwned;
 #[derive(Clone, Copy)]
 pub(super) struct MaxBytes(pub(super) usize);
 
-/// The request's `Content-Length`, or 0 if it has none. Check it before reading the body: the first read sends
-/// `100 Continue` to a client that waits for it.
+/// Returns the request's `Content-Length`, or 0 if it has none. Check it before reading the body, because the first
+/// read sends `100 Continue` to a client that is waiting for it.
 pub(super) fn announced_length(request: &Request) -> u64 {
     request.body().size_hint().lower()
 }
 
 /// Reads and deserializes the JSON body.
 pub(super) async fn required<T: DeserializeOwned>(request: Request) -> Result<T, HttpError> {
-    // A client without `Expect` is already sending, and might miss a response that comes before its body is read.
+    // Reject early only if the client sent `Expect`. Any other client is already sending its body, and might miss a
+    // response that arrives before the body has been read.
     if request.headers().contains_key(header::EXPECT)
         && let Some(&MaxBytes(limit)) = request.extensions().get::<MaxBytes>()
         && announced_length(&request) > limit as u64

@@ -219,7 +219,7 @@ const GAUGES: [Gauge; 9] = [
     ("atoll_node_alive", "1 if the node is alive according to the failure detector", |n| {
         flag(n.state == NodeInfo::ALIVE)
     }),
-    ("atoll_node_coordinates", "1 if the node coordinates transactions", |n| flag(n.coordinates)),
+    ("atoll_node_coordinates", "1 if the node is the cluster coordinator", |n| flag(n.coordinates)),
     ("atoll_node_leads", "1 if the node is the leader of the catalog log", |n| flag(n.leads)),
     ("atoll_node_lag_entries", "Catalog log entries that the node has not yet received", |n| Some(n.lag? as f64)),
     ("atoll_node_round_trip_seconds", "Round-trip time of a request to the node", |n| seconds(n.round_trip_us?)),

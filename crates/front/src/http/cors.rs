@@ -1,7 +1,7 @@
 //! Cross-origin resource sharing (CORS): lets pages of configured origins call an application's routes.
 //!
 //! Invariant: a listed origin can use endpoints and blobs, but never SQL, `/data` or the administrative routes. On a
-//! server without passwords a page acts as the superuser, so the route is the only thing that limits it.
+//! server without passwords, a page's requests run as the superuser, so only the set of allowed routes restricts them.
 
 use super::{idempotency, session_context};
 use atoll_model::{Error, ErrorKind};
@@ -114,13 +114,14 @@ pub(super) fn is_allowed(request: &Request) -> bool {
     request.extensions().get::<FromAllowedOrigin>().is_some()
 }
 
-/// Rejects allowed origins on a built-in route that endpoints may shadow. The preflight check cannot do this: it
-/// succeeds for such a path, because only the catalog records whether an endpoint serves it.
+/// Rejects a request from an allowed origin to a built-in route. The preflight check cannot do this, because an
+/// endpoint may shadow the route's path, and only the catalog records whether one does.
 ///
 /// # Errors
 /// 42501 for a cross-origin request from an allowed origin.
 pub(super) fn reject(request: &Request) -> Result<(), Error> {
-    // The server's own origin may be listed too. Only the browser can set this header, not the page.
+    // The server's own origin may be listed too, so exempt same-origin requests. Only the browser can set this header,
+    // not the page.
     let is_same_origin = request.headers().get("sec-fetch-site").is_some_and(|site| site == "same-origin");
     if !is_allowed(request) || is_same_origin {
         return Ok(());

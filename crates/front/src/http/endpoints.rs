@@ -111,7 +111,7 @@ async fn run_endpoint(
     };
     let result = endpoints.queries.clone().execute(database, startup, steps.collect(), terms).await?;
     if endpoint.definition.returns == Returns::Blob {
-        // The statement can return any blob ID, so check that the owner may read blobs.
+        // The statement can return any blob ID, so check that the endpoint's owner may read blobs.
         blobs::check_privileges(catalog, catalog.owner_of(endpoint.id), Privileges::SELECT)?;
         let Some(id) = blob_id(&result)? else { return Err(not_found(uri).await) };
         let blob = blobs::find(&endpoints.queries, database, user, &id).await?;
@@ -330,7 +330,7 @@ fn operation(definition: &EndpointDefinition, types: &EndpointTypes) -> serde_js
     operation
 }
 
-/// Returns the nullable JSON Schema for an SQL type.
+/// Returns the nullable JSON Schema for a SQL type.
 fn schema(ty: &SqlType) -> serde_json::Value {
     match ty {
         SqlType::Bool => json!({ "type": ["boolean", "null"] }),

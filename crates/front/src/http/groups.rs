@@ -1,7 +1,7 @@
 //! HTTP status and metrics for replica groups: leaders, lag and commit quorums.
 //!
-//! Invariant: every value is reported by the group's driver. A value that the driver has not measured is null and has
-//! no series.
+//! Invariant: every value is reported by the group's driver, the task that runs the group's log and elections. A value
+//! that the driver has not measured is null and has no metric series.
 
 use super::process::Process;
 use super::{HttpError, body, json};
@@ -72,7 +72,7 @@ struct GroupStatus {
     /// The time at which the current leader took over.
     #[schema(format = DateTime)]
     leader_since: Option<String>,
-    /// The number of times a leader has taken over since the node that drives the group started.
+    /// The number of leader changes since the node that manages the group started.
     elections: u64,
     /// The quorum type: `majority` or `cabinet`.
     quorum: String,

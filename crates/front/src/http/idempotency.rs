@@ -49,7 +49,7 @@ pub(super) fn reject(headers: &HeaderMap) -> Result<()> {
     Ok(())
 }
 
-/// The stored part of a response. Responses of earlier releases have only `columns` and `data`.
+/// The stored part of a response. Responses stored by earlier releases have only `columns` and `data`.
 #[derive(Serialize, Deserialize)]
 struct Kept<'a> {
     columns: Cow<'a, [AnswerColumn]>,
@@ -71,8 +71,8 @@ pub(super) struct IdempotentRequest {
 }
 
 impl IdempotentRequest {
-    /// Creates an idempotent request from the header value `key`. The parts in `request_digest` are hashed to identify its
-    /// content.
+    /// Creates an idempotent request from the header value `key`. The strings in `content_parts` are hashed to identify
+    /// the request's content.
     ///
     /// # Errors
     /// 22023 for an invalid key.
@@ -80,11 +80,11 @@ impl IdempotentRequest {
         key: &HeaderValue,
         endpoint: String,
         user: &str,
-        request_digest: &[&str],
+        content_parts: &[&str],
     ) -> Result<IdempotentRequest> {
         let key = self::key(key)?;
         let mut digest = Context::new(&SHA256);
-        for part in request_digest {
+        for part in content_parts {
             digest.update(&(part.len() as u64).to_le_bytes());
             digest.update(part.as_bytes());
         }
@@ -110,7 +110,7 @@ impl IdempotentRequest {
     /// 22023 if the key was used for a different request.
     pub(super) async fn find_response(&self, session: &mut dyn Session) -> Result<Option<QueryAnswer>> {
         let stored = session.find_stored_response(&self.key).await?;
-        // The lookup's site does not belong in `executed_on`.
+        // Discard the lookup's usage, so that its site is not listed in `executed_on`.
         session.take_usage();
         let Some(stored) = stored else { return Ok(None) };
         if stored.request != self.request_digest {

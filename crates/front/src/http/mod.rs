@@ -68,7 +68,8 @@ use trace::Tracer;
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa::{Modify, OpenApi, ToSchema};
 
-/// First process ID for HTTP requests. SQL connections use lower IDs, so both can be listed and cancelled by ID.
+/// First process ID for HTTP requests. SQL connections use lower IDs, so the two ranges never collide when sessions are
+/// listed or cancelled by ID.
 pub(crate) const FIRST_PROCESS_ID: i32 = 1 << 30;
 
 /// Timeout for a TLS handshake, and for reading the request headers.
@@ -310,7 +311,8 @@ fn router(
         .route("/ready", readiness)
         .route("/openapi.json", get(endpoints::describe).with_state(endpoints.clone()))
         .fallback_service(any(endpoints::call).with_state(endpoints))
-        // Set before the CORS layer is added, so that the layer receives preflights for these routes.
+        // Set this fallback before the CORS layer is added, so that the layer receives preflight requests for these
+        // routes.
         .method_not_allowed_fallback(not_allowed);
     Router::new()
         .route("/status", get(status))

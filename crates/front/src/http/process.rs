@@ -37,8 +37,8 @@ pub trait Process: Send + Sync {
         Err(standalone_error("elect a coordinator"))
     }
 
-    /// Returns the replica groups after at most a short wait. A group whose driver does not respond reports that as its
-    /// problem, and has epoch 0.
+    /// Returns the replica groups after at most a short wait. If a group's driver does not respond, the group has epoch
+    /// 0 and its `problem` reports the timeout.
     async fn groups(&self) -> Vec<GroupInfo> {
         vec![]
     }
@@ -110,7 +110,7 @@ pub struct NodeMetrics {
     /// seen.
     #[schema(example = "alive")]
     pub state: &'static str,
-    /// True if the node coordinates the cluster's transactions.
+    /// True if the node is the cluster coordinator.
     pub coordinates: bool,
     /// True if the node is the leader of the catalog log.
     pub leads: bool,

@@ -204,7 +204,7 @@ pub(super) struct ExecutionOptions {
     pub(super) returns: Option<Returns>,
     /// The idempotency key, if the request has one.
     pub(super) idempotency: Option<IdempotentRequest>,
-    /// Whether to include a timestamp in the response if the request writes.
+    /// True if the response should include a timestamp when the request writes.
     pub(super) wants_timestamp: bool,
     /// The session state to apply before the request and to capture after it.
     pub(super) session_context: Arc<SessionContext>,
@@ -437,7 +437,7 @@ struct JsonRowCollector {
     keys: Vec<Vec<u8>>,
     names: Vec<String>,
     data: Vec<u8>,
-    /// The number of rows that the engine returned. `kept` of them are in `data`.
+    /// The number of rows that the engine returned. `data` holds the first `included_rows` of them.
     count: u64,
     kept: usize,
     max_rows: usize,

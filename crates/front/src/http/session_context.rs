@@ -72,7 +72,8 @@ impl SessionContext {
     }
 }
 
-/// The number of durable acknowledgments that a write to a leaderless table had when it was confirmed.
+/// The numbers of durable acknowledgments that a write to a leaderless table had received when it was confirmed to the
+/// client.
 #[derive(Clone, Copy, Serialize, ToSchema)]
 pub(super) struct Achieved {
     /// Acknowledgments from replicas.

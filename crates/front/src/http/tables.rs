@@ -11,7 +11,7 @@ pub struct TableMetrics {
     pub name: String,
     /// The number of rows.
     pub rows: u64,
-    /// The size of the rows.
+    /// The total size of the rows, in bytes.
     pub bytes: u64,
     /// The number of fragments.
     pub fragments: usize,
@@ -20,8 +20,12 @@ pub struct TableMetrics {
 }
 
 const METRICS: [Metric<TableMetrics>; 4] = [
-    ("atoll_table_rows", "Estimated rows of a table, without replicas", |table| Some(table.rows as f64)),
-    ("atoll_table_bytes", "Estimated bytes of a table, without replicas", |table| Some(table.bytes as f64)),
+    ("atoll_table_rows", "Estimated number of rows in a table, counting each fragment once", |table| {
+        Some(table.rows as f64)
+    }),
+    ("atoll_table_bytes", "Estimated size of a table in bytes, counting each fragment once", |table| {
+        Some(table.bytes as f64)
+    }),
     ("atoll_table_fragments", "Fragments of a table", |table| Some(table.fragments as f64)),
     ("atoll_table_lost_fragments", "Fragments without an up-to-date replica", |t| Some(t.lost_fragments as f64)),
 ];

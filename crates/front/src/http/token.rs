@@ -4,8 +4,8 @@
 //! Tokens are therefore not stored: any node that has the roles can validate one. Changing the password or dropping the
 //! role invalidates all earlier tokens.
 //!
-//! Anyone who has the password could also create tokens of any duration. So could anyone who reads a verifier, which
-//! SCRAM alone would not allow, so no view exposes verifiers.
+//! A client that has the password could create tokens of any lifetime. The verifier alone is also enough to create
+//! tokens, although it is not enough for a SCRAM login, so no view exposes verifiers.
 //!
 //! The format is URL-safe Base64 of the version, the expiry in seconds since 1970 (8 bytes, big-endian), the signature
 //! and the user name. The signature covers all other fields.

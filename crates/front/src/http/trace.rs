@@ -1,7 +1,7 @@
 //! Tracks the sites that a request used, and allocates the timestamp of its writes.
 //!
-//! Invariant: neither can cause a request to fail. Naming the sites needs no remote call unless the request used a
-//! replica group.
+//! Invariant: neither task can cause a request to fail. Resolving the site names needs no remote call unless the
+//! request used a replica group.
 
 use super::process::Process;
 use crate::metrics::StatementKind;
@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 /// Maximum time that a write waits for its timestamp.
 const TIMESTAMP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long writes skip timestamps after one has timed out. Writes hold their locks while they wait.
+/// How long writes skip timestamp allocation after an allocation has timed out. The backoff is needed because writes
+/// hold their locks while they wait.
 const TIMESTAMP_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The sites that a request has used so far, and whether it has written.

@@ -1,8 +1,8 @@
 //! Buffered I/O for a client connection.
 //!
 //! Invariant: responses are sent in order and in as few writes as possible. They are buffered until the client may be
-//! waiting for them (ReadyForQuery, Flush), the buffer exceeds [`SEND_THRESHOLD`], or the connection has to wait for the
-//! engine. Buffers are bounded: a client that does not read blocks the statement that produces its rows.
+//! waiting for them (ReadyForQuery, Flush), the buffer exceeds [`SEND_THRESHOLD`], or the connection has to wait for
+//! the engine. Buffers are bounded: a client that does not read blocks the statement that produces its rows.
 
 use super::frontend::{self, Frame};
 use super::stop::Stop;
@@ -139,7 +139,7 @@ impl Channel {
     /// makes progress even if the client does not read, because other sessions may be waiting for it.
     ///
     /// # Errors
-    /// The client has disconnected. `work` has completed by the time this returns.
+    /// Fails if the client has disconnected. `work` has completed by the time this function returns.
     pub(super) async fn drive<T>(&mut self, canceller: &Canceller, work: impl Future<Output = T>) -> Result<T, Stop> {
         let mut work = pin!(work);
         if let Poll::Ready(done) = futures::poll!(work.as_mut()) {
@@ -246,7 +246,7 @@ impl Channel {
 
 /// Reads more input. Returns [`Stop::Disconnected`] at end of stream.
 async fn fill(io: &mut ClientStream, input: &mut BytesMut, limit: usize, received: &Counter) -> Result<(), Stop> {
-    // Grow the buffer as data arrives instead of trusting the announced message length.
+    // Grow the buffer as data arrives instead of trusting the length in the message header.
     let wanted = frontend::missing_bytes(input, limit).min(input.len().max(READ_SIZE)).max(READ_SIZE / 2);
     input.reserve(wanted);
     let n = io.read_buf(input).await?;

@@ -118,7 +118,8 @@ impl Connection {
 
     fn fail_extended(&mut self, error: &Error, context: Option<&str>) {
         self.fail(error, context);
-        // Send the error now. A client that uses Flush instead of Sync waits for it, and that Flush will be skipped.
+        // Send the error now. A client that uses Flush instead of Sync is waiting for the error, but its Flush will be
+        // skipped.
         self.channel.mark_all_due();
         self.skipping = true;
     }

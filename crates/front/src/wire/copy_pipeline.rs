@@ -1,8 +1,8 @@
 //! A two-stage pipeline for COPY FROM STDIN: the next batch is read and decoded while the engine writes the current
 //! one.
 //!
-//! Invariant: at most one batch is in flight on the [`Workers`] threads, and batches are written in order. None is in
-//! flight after [`Intake::drain`].
+//! Invariant: at most one batch is in flight on the [`Workers`] threads, and batches are written in order. No batch is
+//! in flight after [`CopyPipeline::drain`].
 
 use super::stop::Stop;
 use super::workers::Workers;

@@ -21,7 +21,8 @@ use std::time::Instant;
 pub(super) enum Statement {
     /// An empty query string.
     Empty,
-    /// A statement, and the 0-based positions of the parameters declared with [unsupported types](params::is_unsupported_oid).
+    /// A prepared statement, and the 0-based positions of the parameters declared with [unsupported
+    /// types](params::is_unsupported_oid).
     Bound(Arc<Prepared>, Arc<[usize]>),
 }
 

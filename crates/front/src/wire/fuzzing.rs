@@ -107,7 +107,7 @@ fn framed(tag: u8, body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Returns true for errors that decoding a well-framed message may return. The connection survives them.
+/// Returns true for errors that decoding a well-framed message may return. These errors do not close the connection.
 fn is_recoverable_error(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::ProtocolViolation | ErrorKind::InvalidEncoding | ErrorKind::InvalidParameterValue)
 }

@@ -29,7 +29,7 @@ enum Source {
     Batches { stream: BatchStream, current: Vec<Column>, next: usize, len: usize },
 }
 
-/// Whether a cursor has returned all its rows.
+/// The state of a cursor after a fetch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Progress {
     Finished,
@@ -138,7 +138,7 @@ impl Connection {
         stream: &mut BatchStream,
     ) -> Result<u64, Stop> {
         backend::copy_response(&mut self.channel.out, b'H', columns.len(), options.format);
-        // Clients expect PostgreSQL's framing: a header line is a separate message, and the binary header is sent with
+        // Clients expect PostgreSQL's framing: a header line is a separate message, but the binary header is sent with
         // the data that follows.
         let mut header = options.format == CopyFormat::Binary;
         if options.header {
@@ -225,7 +225,7 @@ impl Connection {
                         Error::new(ErrorKind::QueryCanceled, format!("COPY from stdin failed: {reason}")).into()
                     );
                 }
-                // Ignored, as in PostgreSQL. A client may send these before it learns that the statement is a COPY.
+                // Ignored, as in PostgreSQL. A client may send these before it receives the CopyInResponse.
                 Message::Flush | Message::Sync => {}
                 Message::Terminate => return Err(Stop::Disconnected),
                 _ => {

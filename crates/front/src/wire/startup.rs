@@ -1,7 +1,7 @@
 //! Connection startup: TLS negotiation, the startup packet and authentication.
 //!
-//! Invariant: an unauthenticated client uses bounded memory and time, and learns only whether its own proof was
-//! correct.
+//! Invariant: an unauthenticated client uses bounded memory and time, and the server reveals to it only whether its
+//! SCRAM proof was correct.
 
 use super::backend;
 use super::channel::Channel;

@@ -1,12 +1,12 @@
 //! The threads that serve connections.
 //!
-//! Each thread has its own event loop and processes a connection's messages where they arrive. The tasks that they wake
-//! are usually on the same thread, so a short statement needs no cross-thread handoff (thread per core, as in Seastar).
-//! Longer statements are offloaded; see [`super::workers`].
+//! Each thread has its own event loop and processes a connection's messages on the thread where they arrive. The tasks
+//! that those messages wake are usually on the same thread, so a short statement needs no cross-thread handoff (thread
+//! per core, as in Seastar). Longer statements are offloaded; see [`super::workers`].
 //!
-//! Only as many threads are used as the load requires. Events on one thread share wake-ups, and their requests to other
-//! servers are batched. Connections are therefore packed onto the first threads. A saturated thread migrates some of
-//! its connections, and two lightly loaded threads are consolidated into one.
+//! Only as many threads are used as the load requires. Connections on one thread share wake-ups, and their requests to
+//! other servers are batched. Connections are therefore packed onto the first threads. A saturated thread migrates some
+//! of its connections, and two lightly loaded threads are consolidated into one.
 //!
 //! Invariants: code on these threads never blocks or runs for long without yielding. A connection and its task migrate
 //! only while the task is not waiting for anything.
@@ -42,7 +42,8 @@ const COOLDOWN_TICKS: u32 = 12;
 const OVERLOAD_THRESHOLD: u32 = 900;
 /// Minimum load difference between two threads for a migration.
 const MIN_IMBALANCE: u32 = 200;
-/// Two threads are consolidated if their combined load is below this. New connections go to the first thread below it.
+/// Two threads are consolidated if their combined load is below this threshold. New connections go to the first thread
+/// whose load is below it.
 const CONSOLIDATION_THRESHOLD: u32 = 750;
 
 /// The pool of connection threads. Dropping it stops them.
@@ -92,7 +93,7 @@ impl Threads {
     /// # Errors
     /// Fails if a thread or its event queue cannot be created.
     pub(super) fn start(count: NonZeroUsize) -> io::Result<Self> {
-        // If a later thread fails to start, dropping this stops the earlier ones.
+        // If a later thread fails to start, dropping `threads` stops the earlier ones.
         let mut threads = Threads { all: Arc::new([]), stop: CancellationToken::new() };
         let mut all = Vec::with_capacity(count.get());
         for _ in 0..count.get() {
@@ -215,8 +216,8 @@ async fn monitor_load(all: Arc<[Thread]>, me: usize) {
         cooldown = cooldown.saturating_sub(1);
         let migration = |busy| planned_migration(&loads, me, busy).filter(|_| cooldown == 0);
         if let Some(Migration { to, count, load }) = thread.begin_tick(migration) {
-            // Charge the load to the target now, so that other threads do not also choose it before it has measured the
-            // increase.
+            // Charge the load to the target now. Otherwise other threads might also choose that target before it has
+            // measured the increase.
             all[to].load.fetch_add(load, Relaxed);
             all[to].busy.notify_one();
             if count < usize::MAX {
@@ -250,7 +251,7 @@ fn choose_thread(loads: &[u32]) -> usize {
     free.or_else(|| (0..loads.len()).min_by_key(|at| loads[*at])).unwrap_or(0)
 }
 
-/// Plans a migration away from thread `me`, which has `busy` active connections.
+/// Plans a migration away from the thread at `thread_index`, which has `active_connections` active connections.
 fn planned_migration(loads: &[u32], me: usize, busy: usize) -> Option<Migration> {
     let load = loads[me];
     if load > OVERLOAD_THRESHOLD {
@@ -284,7 +285,7 @@ impl ThreadPlacement {
         thread.leave();
         self.threads[to].enter();
         self.thread_index.store(to, Relaxed);
-        // Yield once, so that `run` respawns the task on the new thread.
+        // Yield once, so that `spawn_on_assigned_thread` respawns the task on the new thread.
         let mut yielded = false;
         poll_fn(|_| if std::mem::replace(&mut yielded, true) { Poll::Ready(()) } else { Poll::Pending }).await;
         true

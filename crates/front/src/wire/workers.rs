@@ -24,7 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 pub(super) struct Workers(Handle);
 
 impl Workers {
-    /// Uses the current runtime.
+    /// Returns a handle to the current runtime.
     pub(super) fn current() -> Self {
         Workers(Handle::current())
     }
@@ -71,8 +71,8 @@ impl Workers {
                     break;
                 }
             }
-            // Drop the stream first. The receiver may assume that the work behind it has finished once the channel
-            // closes.
+            // Drop the stream before the sender. Once the channel closes, the receiver may assume that the stream's
+            // work has finished.
             drop(stream);
         });
         futures::stream::unfold((receiver, Some(task)), |(mut receiver, task)| async move {
@@ -169,7 +169,8 @@ impl Session for OffloadingSession {
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
         if self.can_execute_inline(prepared) {
             let execution = self.local()?.execute(prepared, params).await?;
-            // The query may turn out to be larger than on its previous execution.
+            // The query's result may turn out to be larger than on its previous execution. If so, produce its batches
+            // on the workers.
             let has_grown = matches!(execution, Execution::Batches { .. }) && !self.can_execute_inline(prepared);
             return Ok(if has_grown { self.workers.execution(execution) } else { execution });
         }

@@ -398,7 +398,7 @@ async fn client_disconnect_cancels_work() {
     drop(raw);
     eventually("the session ends", || fake.sessions.load(Ordering::SeqCst) == 0).await;
     assert_eq!(fake.cancelled.load(Ordering::SeqCst), 1);
-    // A client that does not read blocks an endless result, and its disconnect is still detected.
+    // An endless result stalls while the client does not read. The server still detects the client's disconnect.
     let mut raw = RawClient::ready(front.sql_addr()).await;
     raw.send(&query("SELECT ENDLESS")).await;
     tokio::time::sleep(Duration::from_millis(200)).await;

@@ -372,7 +372,7 @@ impl Catalog {
     }
 
     /// Returns `role` and all roles that it belongs to, directly or indirectly. A role's memberships are followed only
-    /// if `through` returns true for it.
+    /// if `should_follow` returns true for that role.
     pub(super) fn reachable_roles(&self, role: &str, through: impl Fn(&str) -> bool) -> BTreeSet<&str> {
         let mut found = BTreeSet::new();
         let Some((role, _)) = self.roles.get_key_value(role) else { return found };
@@ -411,7 +411,7 @@ impl Catalog {
     /// Corresponds to PostgreSQL's `select_best_grantor`.
     ///
     /// If `role` has the owner's privileges, the grantor is the owner. Otherwise it is whichever of `role` and its
-    /// inherited roles can grant the most of `wanted`.
+    /// inherited roles can grant the most of `requested`.
     pub fn grantor_for(&self, role: &str, object: Securable, wanted: Privileges) -> (String, Privileges) {
         let owner = self.owner(object);
         if self.has_privileges_of_role(role, owner) {

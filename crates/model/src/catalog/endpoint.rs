@@ -279,7 +279,7 @@ impl EndpointDefinition {
                 "must not contain whitespace, control characters, escapes, a query string or a fragment",
             );
         }
-        // The check above covers the other spellings, with `%2e` or a backslash.
+        // The previous check has already rejected dot segments that are spelled with `%2e` or a backslash.
         if self.has_dot_segment() {
             return invalid_path("the segments \".\" and \"..\" are not allowed");
         }

@@ -28,7 +28,7 @@ pub struct GroupOptions {
 pub enum Quorum {
     /// More than half of the members.
     Majority,
-    /// The first `failures + 1` members to respond.
+    /// The first `failures + 1` members to respond (`quorum 'cabinet'`).
     Cabinet {
         /// The number of member failures to tolerate.
         failures: usize,

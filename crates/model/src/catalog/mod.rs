@@ -63,7 +63,7 @@ pub struct Catalog {
     pub next_id: u32,
     /// Sites by id.
     pub sites: BTreeMap<SiteId, Arc<Site>>,
-    /// Sites that store no tables (object stores, message brokers and cache servers), by name.
+    /// Non-relational sites (object stores, message brokers and cache servers), by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub services: BTreeMap<String, Arc<Site>>,
     /// Tables by id.
@@ -204,7 +204,7 @@ impl SiteEngine {
             SiteEngine::Embedded | SiteEngine::Postgres | SiteEngine::Mysql | SiteEngine::Quorum => None,
             SiteEngine::S3 => Some("blobs"),
             SiteEngine::Kafka => Some("topics"),
-            SiteEngine::Redis => Some("answers"),
+            SiteEngine::Redis => Some("cached results"),
         }
     }
 }

@@ -88,7 +88,7 @@ pub enum RepartitionStep {
 }
 
 impl Table {
-    /// Returns the repartition in progress if the fragment at position `at` is one of its sources.
+    /// Returns the repartition in progress if the fragment at `position` is one of its sources.
     pub fn repartition_of(&self, at: usize) -> Option<&Repartition> {
         let repartition = self.splitting.succession.as_ref()?;
         repartition.sources.contains(&self.fragments.get(at)?.id).then_some(repartition)

@@ -20,9 +20,9 @@ pub struct Table {
     pub name: String,
     /// Live columns in order. A row holds one value for each.
     pub columns: Vec<Column>,
-    /// The next column id.
+    /// The next column ID.
     pub next_column: u16,
-    /// The next index id.
+    /// The next index ID.
     pub next_index: u16,
     /// The columns that determine the storage order of rows: the primary key, or the hidden column [`ROW_ID_COLUMN`].
     pub key: Vec<ColumnId>,

@@ -29,7 +29,7 @@ pub const EVENT_AT: &str = "event_at";
 pub struct Topic {
     /// The minimum time for which events are retained, in seconds. `None` retains them indefinitely.
     pub retention: Option<u64>,
-    /// The pending-event tables, one per consumer. Each receives the ID of every new event.
+    /// The queue tables of pending events, one per consumer. Each receives the ID of every new event.
     pub waiting: Vec<RelationId>,
     /// The broker that stores the events, or `None` if the table stores them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -73,7 +73,7 @@ pub struct Consumer {
     pub definition: ConsumerDefinition,
     /// The topic.
     pub topic: RelationId,
-    /// The table of pending events.
+    /// The queue table, which holds the pending events or, for a broker-backed topic, the offsets.
     pub waiting: RelationId,
     /// The table of dead-lettered events.
     pub rejected: RelationId,
@@ -87,7 +87,7 @@ impl ConsumerDefinition {
     /// identifiers.
     pub const MAX_NAME_BYTES: usize = 40;
 
-    /// Returns the name of the table of pending events.
+    /// Returns the name of the consumer's queue table.
     pub fn waiting(&self) -> String {
         format!("{SYSTEM_SCHEMA}waiting_{}", self.name)
     }
@@ -97,7 +97,7 @@ impl ConsumerDefinition {
         format!("{SYSTEM_SCHEMA}rejected_{}", self.name)
     }
 
-    /// Returns the definitions of the pending-event table and the dead-letter table, in that order.
+    /// Returns the definitions of the queue table and the dead-letter table, in that order.
     pub(super) fn tables(&self) -> [NewTable; 2] {
         let table = |name: String, further: Vec<NewColumn>| {
             let columns = std::iter::once(NewColumn::required(EVENT_ID, SqlType::Uuid)).chain(further).collect();

@@ -133,8 +133,8 @@ impl Fragments {
         index.moduli.iter().find_map(hashed).or_else(listed).or_else(ranged).or(index.fallback)
     }
 
-    /// Returns `at` and the positions of the buckets of all salted keys within that fragment's bounds. Together they
-    /// hold all rows that the fragment's name refers to.
+    /// Returns `position` and the positions of the buckets of all salted keys within that fragment's bounds. Together
+    /// they hold all rows that the fragment's name refers to.
     pub fn with_buckets(&self, at: usize) -> Vec<usize> {
         let is_within = |other: &usize| {
             let key = self.list[*other].bounds.salted_key();

@@ -15,7 +15,7 @@ pub enum ReplicaRole {
     Untouched,
     /// A complete replica.
     Whole,
-    /// A stand-in, which stores only the changes for a replica that is down (hinted handoff).
+    /// A stand-in: a site without a replica that stores only the changes for a replica that is down (hinted handoff).
     StandIn,
     /// An invalid replica, which has lost writes or is being backfilled.
     Void,

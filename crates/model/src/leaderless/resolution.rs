@@ -104,10 +104,10 @@ impl Version {
         self.candidates(rules).max_by_key(|write| write.cell(column))
     }
 
-    /// Returns the latest share of each site in each counter.
+    /// Returns each site's latest share (its contribution) in each counter.
     pub(super) fn shares(&self, of: impl Fn(&Write) -> &Vec<Share>) -> Vec<Share> {
         let mut shares: Vec<Share> = self.0.iter().flat_map(of).copied().collect();
-        // A site has one share per counter, but one record per undo.
+        // A site has one ordinary share per counter, but a separate record for each undo.
         let id = |share: &Share| (share.column, share.began.site, share.is_record().then_some(share.began.stamp));
         shares.sort_by_key(|share| (id(share), std::cmp::Reverse(share.stamp)));
         shares.dedup_by_key(|share| id(share));

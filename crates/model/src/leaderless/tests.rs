@@ -240,7 +240,7 @@ fn undoing_the_duplicates_that_kept_a_deleted_row_deletes_it() -> Result<()> {
     let none = undone(&t, &half, (2, 6), second)?;
     assert_eq!([&kept, &half, &none].map(|version| counter(&t, version)), [Some(2), Some(1), None]);
     let updated = written(&t, &row, (3, 2), set(2, 8))?;
-    assert_eq!(counter(&t, &joined(&none, &updated)), Some(0), "a real UPDATE still wins");
+    assert_eq!(counter(&t, &joined(&none, &updated)), Some(0), "a concurrent client UPDATE must still win");
     Ok(())
 }
 

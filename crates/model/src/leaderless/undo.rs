@@ -1,8 +1,8 @@
 //! Undoes the counter increment of a request that two replicas have both executed.
 //!
-//! An undo is a write that reduces its site's share of a counter. It also adds a *record* to its `taken` shares, under
-//! a site ID that no real site has. In a record, `began` identifies the undone write, `stamp` identifies the undo, and
-//! `sum` is the amount. Older releases propagate these records but otherwise ignore them.
+//! An undo is a write that reduces its site's share of a counter. It also adds an *undo record* to its `removed`
+//! shares, under a site ID that no real site has. In a record, `first_write` identifies the undone write, `stamp`
+//! identifies the undo, and `sum` is the amount. Older releases propagate these records but otherwise ignore them.
 //!
 //! Invariant: an undo alone never wins over a DELETE, and an increment that a DELETE has removed is not subtracted a
 //! second time.
@@ -63,7 +63,7 @@ impl Version {
     /// As for [`Version::write`].
     pub fn undo(&mut self, rules: Rules<'_>, writer: Writer, increment: &Increment) -> Result<bool> {
         let Some(row) = self.row_without(rules, increment) else { return Ok(false) };
-        // Keep concurrent DELETEs. They take effect if only the duplicate kept the row alive.
+        // Keep concurrent DELETEs. They take effect if only the duplicate execution kept the row alive.
         let (deletions, replaced): (Vec<Write>, Vec<Write>) =
             self.0.iter().cloned().partition(|write| write.row.is_none() && write.dot.site != writer.site);
         let (dot, _) = self.write(rules, writer, Some(row))?;
@@ -76,7 +76,7 @@ impl Version {
         Ok(true)
     }
 
-    /// Returns true if the write `dot` was a duplicate that has been undone.
+    /// Returns true if the write `dot` was a duplicate execution of a request and has been undone.
     pub(super) fn is_undone(&self, dot: Dot) -> bool {
         let began = Dot { stamp: dot.stamp, site: record_site(dot.site) };
         self.0.iter().flat_map(|write| &write.taken).any(|record| record.began == began)

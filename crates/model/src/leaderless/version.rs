@@ -30,7 +30,7 @@ pub(super) struct Write<R = Row> {
     pub(super) life: Dot,
     /// The row, or `None` for a DELETE.
     pub(super) row: Option<R>,
-    /// The write that last set each column, where that differs from `life`.
+    /// The write that last set each column, where that differs from `insert_dot`.
     cells: Vec<(ColumnId, Dot)>,
     pub(super) counted: Vec<Share>,
     /// The counter shares that a DELETE removed, and the records of [undos](super::undo).

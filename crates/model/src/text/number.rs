@@ -13,7 +13,7 @@ macro_rules! parse_int {
         $(#[$doc])*
         ///
         /// # Errors
-        /// 22P02 for what is no integer, 22003 for one that does not fit.
+        /// 22P02 for invalid syntax, and 22003 if the value is out of range.
         #[inline]
         pub fn $name(text: &str) -> Result<$ty> {
             let digits = text.trim_ascii();

@@ -4,8 +4,8 @@
 //! applied the decision, and holds the transaction's locks while the outcome is unknown. Requests run concurrently
 //! within the task, one per participant.
 //!
-//! Invariants: an inconclusive response from a site is reported to the state machine as lost. A branch is not rolled
-//! back while its `prepare` is in flight, because there would be nothing to roll back yet.
+//! Invariants: an inconclusive response from a site is reported to the state machine as a lost response. A branch is
+//! not rolled back while its `prepare` is in flight, because there would be nothing to roll back yet.
 
 use super::recover::prepared_name;
 use super::{Coordinator, TransactionOptions, log};
@@ -104,8 +104,8 @@ const TIMESTAMP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum wait for an in-flight decision log write after the term has ended.
 const DECISION_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time after which every node has detected that a term has ended or that this node has left it. Covers one lease plus
-/// the time that external databases need to fence the node.
+/// Time after which every node has detected that a term has ended or that this node has left it. It is the duration of
+/// one lease plus the time that external databases need to fence the node.
 const FENCING_DELAY: Duration = Duration::from_millis(2500);
 
 /// The result of a prepare request.
@@ -126,7 +126,7 @@ struct CommitDriver {
     /// The cluster-wide commit timestamp. It is requested during the prepare phase, so that all locks are already held
     /// and the request adds no latency.
     timestamp: Option<Shared<BoxFuture<'static, Option<Timestamp>>>>,
-    /// The write that records the decision. Resolves to the time of that write.
+    /// The write that records the commit decision. Resolves to the timestamp of that write.
     decided: Option<Shared<BoxFuture<'static, Result<Timestamp>>>>,
     in_flight: FuturesUnordered<BoxFuture<'static, Input>>,
     admit: UnboundedSender<()>,
@@ -158,8 +158,8 @@ impl CommitDriver {
         }
     }
 
-    /// Acknowledges a decided commit early if participant `p` is down. The participant applies the commit when it
-    /// recovers, and neither the client nor the transaction's locks wait for that.
+    /// Acknowledges the commit to the client early if it is decided and participant `p` is down. The participant
+    /// applies the commit when it recovers, and neither the client nor the transaction's locks wait for that.
     async fn acknowledge_if_down(&mut self, p: ParticipantId) {
         let is_down = self.branches.get(&p).is_some_and(|part| part.site.is_down());
         if is_down && self.client.is_some() && self.committed().is_some() {
@@ -411,7 +411,8 @@ impl CommitDriver {
                     );
                     self.coordinator.step_snapshots(snapshot::Input::Overdue(self.id));
                     if let Some(term) = &self.coordinator.term {
-                        // Notify all nodes before the client, so that its next read sees the commit on any node.
+                        // Notify all nodes before the client, so that the client's next read sees the commit on any
+                        // node.
                         term.broadcast(&NodeRequest::Overdue(committed.pending)).await;
                     }
                 }
@@ -450,8 +451,8 @@ impl CommitDriver {
     }
 }
 
-/// Determines the transaction's outcome after this node has lost the right to record decisions. An unrecorded decision
-/// will never be recorded, and recovery rolls back the prepared branches.
+/// Determines the transaction's outcome after this node has been fenced and can no longer record decisions. An
+/// unrecorded decision will never be recorded, and recovery rolls back the prepared branches.
 async fn outcome_after_abandon(decided: Option<Shared<BoxFuture<'static, Result<Timestamp>>>>) -> Result<Timestamp> {
     let recorded = match decided {
         None => Some(None),

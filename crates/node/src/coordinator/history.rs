@@ -60,7 +60,7 @@ pub(super) struct HistoryChanges {
 impl History {
     /// Loads the history stored by earlier incarnations.
     pub(crate) fn read(branch: &dyn Branch) -> Result<Self> {
-        let entries: VecDeque<Entry> = persist::list(branch, "ended transaction", persist::HISTORY, FORMAT)?.into();
+        let entries: VecDeque<Entry> = persist::list(branch, "finished transaction", persist::HISTORY, FORMAT)?.into();
         let mut history = History { stored: entries.len(), entries, stale: vec![] };
         history.trim();
         Ok(history)

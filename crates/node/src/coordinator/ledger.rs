@@ -1,12 +1,13 @@
 //! Tracks when commits last spanned each pair of participants, to decide whether snapshots taken at different times are
 //! consistent.
 //!
-//! A commit's window lasts from its admission to its last acknowledgement. Snapshots of two participants taken within
-//! an interval see all or none of each commit if no commit spanning both had its window open during that interval. It
-//! is therefore enough to record, for each pair, the last time that a window was open.
+//! A commit's *window* is the period in which it may be partially applied: from its admission to the second phase until
+//! the last participant acknowledges it. Snapshots of two participants taken within an interval see all or none of each
+//! commit if no commit spanning both had its window open during that interval. It is therefore enough to record, for
+//! each pair, the last time that a window was open.
 //!
-//! Invariant: [`CommitLedger::is_consistent`] never returns true if a window was open. It may return false unnecessarily if a window
-//! opened between the snapshots and the check.
+//! Invariant: [`CommitLedger::is_consistent`] never returns true if a window was open. It may return false
+//! unnecessarily if a window opened between the snapshots and the check.
 
 use atoll_model::ParticipantId;
 use atoll_protocol::TransactionId;

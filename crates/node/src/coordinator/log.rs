@@ -1,6 +1,6 @@
-//! The decision log, stored in the node's metadata at the embedded participant.
+//! The decision log, stored in the node's metadata at the home participant.
 //!
-//! Invariant: a record is durable before it is reported as logged, and is written atomically with the embedded
+//! Invariant: a record is durable before it is reported as logged, and is written atomically with the home
 //! participant's branch of the transaction. Deletions need not be durable, so they are batched.
 
 use super::history::{Entry, History};
@@ -28,7 +28,7 @@ pub(crate) fn read(branch: &dyn Branch) -> Result<Vec<Decision>> {
     persist::list(branch, "decision", persist::DECISIONS, FORMAT)
 }
 
-/// Writes a decision record to `branch`. Committing that branch decides the transaction.
+/// Writes a decision record to `branch`. The commit of that branch is the transaction's commit point.
 pub(super) fn write(branch: &dyn Branch, decision: &Decision) -> Result<()> {
     persist::require_durable(branch)?;
     persist::write(branch, &persist::decision_key(&decision.transaction), FORMAT, decision)

@@ -69,7 +69,7 @@ impl Default for TransactionOptions {
     }
 }
 
-/// State from earlier incarnations with which a coordinator starts.
+/// The state that a coordinator recovers from earlier incarnations at startup.
 pub(crate) struct RecoveredState {
     pub(crate) cluster: ClusterId,
     /// The current incarnation. Its number is already durable.
@@ -79,7 +79,7 @@ pub(crate) struct RecoveredState {
     pub(crate) decisions: Vec<Decision>,
     /// Outcomes of the transactions of earlier incarnations.
     pub(crate) history: History,
-    /// True if the coordinator has access to all decisions and may therefore resolve in-doubt transactions.
+    /// True if the coordinator has access to all commit decisions and can therefore resolve in-doubt transactions.
     pub(crate) resolves_in_doubt: bool,
 }
 
@@ -131,14 +131,14 @@ impl Coordinator {
             first_live_incarnation: if term.as_ref().is_none_or(|term| term.is_coordinator()) { me.run } else { 0 },
             ..recovery::Options::new(recovered.cluster, me)
         };
-        // A site that is no longer in the catalog holds no replicas, so decisions need not be applied there.
+        // A site that is no longer in the catalog holds no replicas, so commit decisions need not be applied there.
         let dropped: BTreeSet<ParticipantId> =
             recovered.decisions.iter().flat_map(|d| d.prepared.iter().copied()).collect();
         let dropped = dropped.into_iter().filter(|p| !others.contains(p));
         let now = Time::default();
         let (mut recovery, mut effects) = Recovery::begin(now, settings, others.iter().copied(), recovered.decisions);
         for p in dropped {
-            tracing::warn!(participant = %p, "the decision log refers to a participant that is no longer a site");
+            tracing::warn!(participant = %p, "the decision log refers to a participant whose site was dropped");
             effects.extend(recovery.step(now, recovery::Input::Remove(p)));
         }
         let names = names(sites.clone(), home.participant());
@@ -202,7 +202,8 @@ impl Coordinator {
         }
         self.single_participant.store(false, Ordering::Relaxed);
         for p in others {
-            // Adding a known participant has no effect. Recovery covers a dropped site until this incarnation ends.
+            // Adding a participant twice has no effect. Recovery keeps scanning a dropped site until this incarnation
+            // ends.
             self.recover(recovery::Input::Add(p));
         }
     }

@@ -63,7 +63,8 @@ impl SnapshotDriver {
             match effect {
                 Effect::Admit(id) => {
                     self.ledger.admit(id);
-                    // The receiver is missing only if the commit task panicked. Its window then stays open.
+                    // The receiver is missing only if the commit task panicked. The commit's window in the ledger then
+                    // stays open.
                     if let Some(commit) = self.commits.remove(&id) {
                         let _ = commit.send(());
                     }
@@ -76,7 +77,7 @@ impl SnapshotDriver {
     }
 
     fn notify_reader(&self, reader: ReaderId, instruction: ReadInstruction) {
-        // The reader may already have left.
+        // The reader may already have been unregistered.
         if let Some(reader) = self.readers.get(&reader) {
             let _ = reader.send(instruction);
         }
@@ -188,8 +189,8 @@ impl Coordinator {
 
     /// Takes snapshots of several participants optimistically, and returns true if they turn out to be consistent.
     ///
-    /// Saves one round trip over [`Coordinator::open_snapshots`] if no commit interferes. After a recent conflict another is
-    /// likely, so this returns false without trying.
+    /// Saves one round trip over [`Coordinator::open_snapshots`] if no commit interferes. After a recent conflict
+    /// another is likely, so this returns false without trying.
     ///
     /// # Errors
     /// Any error from `take`.
@@ -203,8 +204,8 @@ impl Coordinator {
             return Ok(false);
         }
         let since = self.ledger_time();
-        // Commits applied by recovery are not in any ledger. So require that recovery has no work left now. A node
-        // failure after this point is detected by the consistency check.
+        // Commits applied by recovery are not in any ledger, so recovery must have no work left at this point. The
+        // consistency check detects any later node failure.
         if !participants.iter().all(|p| self.has_applied_acknowledged_commits(*p)) {
             return Ok(false);
         }
@@ -278,8 +279,8 @@ impl Coordinator {
             if accepted.iter().all(|accepted| *accepted) {
                 return Ok(());
             }
-            // A node that accepted the snapshots has stopped watching, so register with it again for the next attempt.
-            // The other nodes keep their readers, so that they eventually hold back their commits.
+            // A node that accepted the snapshots has unregistered its reader, so register again for the next attempt.
+            // The other nodes keep their readers, so that after repeated conflicts they delay new commits.
             let renewed = watches.iter_mut().zip(accepted).filter(|(_, accepted)| *accepted);
             try_join_all(renewed.map(async |(watch, _)| {
                 *watch = self.watch(watch.remote_node(), participants).await?;
@@ -289,7 +290,7 @@ impl Coordinator {
         }
     }
 
-    /// Registers a read on a node (`None` for this node) and waits until the snapshots may be taken.
+    /// Registers a reader on a node (`None` for this node) and waits until the snapshots may be taken.
     async fn watch(
         self: &Arc<Self>,
         peer: Option<Incarnation>,
@@ -371,7 +372,7 @@ enum SnapshotError {
     NoResponse(Error),
 }
 
-/// A reader, on this or another node, that watches for partially applied commits.
+/// A reader, on this or another node, that detects partially applied commits.
 enum CommitWatch {
     Local((Reader, UnboundedReceiver<ReadInstruction>)),
     Remote(RemoteWatch),

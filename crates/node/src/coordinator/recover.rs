@@ -51,11 +51,12 @@ impl Coordinator {
                 },
                 Effect::Commit(gid) => self.finish(gid, true),
                 Effect::Abort(gid) => self.finish(gid, false),
-                // Only the home participant records decisions, so this version cannot have created the branch.
+                // Only the home participant records decisions, so this release cannot have created a branch whose
+                // decision is stored at another participant.
                 Effect::QueryLedger(gid) => self.recover(Input::Failed(gid)),
                 Effect::Resolved(participant) => {
-                    // Check again, because a coordinator may have failed since. Holding the lock prevents a new failure
-                    // from being recorded.
+                    // Check again, because a coordinator may have failed since the effect was produced. Holding the
+                    // lock prevents a new failure from being recorded.
                     let machine = self.recovery.lock();
                     if machine.is_resolved(participant) {
                         self.step_snapshots(snapshot::Input::Resolved(participant));
@@ -107,8 +108,8 @@ async fn finish(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, gid: Gid, c
     match finished {
         Ok(found) => {
             tracing::info!(%gid, commit, ?found, "resolved a prepared transaction");
-            // Commits enter the history when their record is deleted. Branches of this incarnation are recorded by
-            // their own commit driver.
+            // A commit is added to the history when its decision record is deleted. Transactions of this incarnation
+            // are added by their own commit driver.
             if !commit && found == FinishOutcome::Now && gid.transaction.coordinator != this.me {
                 let reason = "no decision was recorded before a restart";
                 this.record_resolved_branches(gid.transaction, vec![gid.participant], false, reason);

@@ -1,7 +1,7 @@
 //! Tracks distributed commits in progress, and reports them and the sites' prepared branches to the system views.
 //!
-//! Invariant: a branch can be resolved manually only if that contradicts neither a running commit nor a decision known
-//! to this node.
+//! Invariant: a branch can be resolved manually only if that contradicts neither a running commit nor a commit decision
+//! available on this node.
 
 use super::Coordinator;
 use super::history::Entry;
@@ -245,7 +245,7 @@ impl Coordinator {
         }
         let is_active = self.active.lock().contains_key(&gid.transaction);
         let verdict = self.recovery.lock().verdict(&gid, |_| is_active);
-        // If the log is outdated, a missing decision does not imply an abort.
+        // If the decision log may be outdated relative to the site, a missing decision does not imply an abort.
         let is_unknown = verdict == Verdict::Abort && self.sites.ownership.is_unresolved(gid.participant);
         Some(if is_unknown { Verdict::Leave } else { verdict })
     }
@@ -258,7 +258,7 @@ impl Coordinator {
         let branch = || name.parse::<Gid>().map(|gid| gid.transaction);
         let id: TransactionId = name.parse().or_else(|_| branch()).map_err(|_| {
             Error::new(ErrorKind::InvalidParameterValue, format!("invalid transaction name {name:?}"))
-                .hint("SELECT transaction_name FROM atoll.in_doubt")
+                .hint("Run SELECT transaction_name FROM atoll.in_doubt to list the valid names.")
         })?;
         let runs_elsewhere =
             self.term.as_ref().is_some_and(|term| term.includes(id.coordinator) && id.coordinator != self.me);

@@ -1,8 +1,8 @@
 //! Applies committed log entries to a member's rows.
 //!
 //! An entry that the member executed as leader is already applied if its commit marker exists, and then only the marker
-//! is deleted. The current leader needs nothing else. A deposed leader uses the markers to determine which of its local
-//! commits succeeded.
+//! is deleted. For the current leader, that is the only work. A deposed leader uses the markers to determine which of
+//! its local commits succeeded.
 //!
 //! Invariant: rows, markers and the applied index change in one transaction, so each entry is applied exactly once.
 
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Time for which batches accumulate while no caller waits for them. Each round costs the member a flush.
+/// Time for which batches accumulate while no caller waits for them. Each apply transaction costs the member one flush.
 const ACCUMULATE_DELAY: Duration = Duration::from_millis(40);
 /// Delay before retrying after an error.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -34,8 +34,8 @@ pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
         if error.kind() == ErrorKind::SiteUnavailable {
             member.suspected.notify_one();
         }
-        // A single such error can be caused by an in-flight transaction of an earlier leader or applier that has now
-        // committed.
+        // These errors can occur once if an in-flight transaction of an earlier leader or applier has just committed,
+        // so they are reported only if they repeat.
         let may_be_transient = matches!(error.kind(), ErrorKind::SerializationFailure | ErrorKind::UniqueViolation);
         let applied = driver.with_state(|state| state.members[&member.id()].applied);
         if failed_at.replace(applied) == Some(applied) || !may_be_transient {
@@ -94,8 +94,8 @@ async fn apply_loop(driver: &Driver, member: &Member) -> Result<std::convert::In
     }
 }
 
-/// Rolls back the transactions that earlier leaders left prepared on a member. The log contains everything that was
-/// committed.
+/// Rolls back the transactions that earlier leaders left prepared on a member. This is safe because the log contains
+/// every committed transaction.
 pub(super) async fn abort_leftover_prepared(driver: &Driver, member: &Member) -> Result<()> {
     let (prefix, prepared) = (member.prepared_name_prefix(), member.site.in_doubt().await?);
     // Check this after listing. A serving leader has already done this cleanup, so the prepared transactions are its

@@ -1,7 +1,7 @@
 //! A transaction's branch at a replica group: a branch on the leader, and a record of its operations.
 //!
 //! Invariants: a transaction can commit only if the record matches what the branch wrote. A member's response is
-//! returned only if that member still held its role afterwards.
+//! returned only if that member still had its role (leader or follower) when the response arrived.
 
 use super::check::{self, MemberSnapshots};
 use super::entry::{Image, Lock, Op, TransactionWork};
@@ -98,9 +98,9 @@ impl GroupBranch {
         self.leader.as_ref().ok_or_else(|| {
             Error::new(
                 ErrorKind::ReadOnlyTransaction,
-                "cannot write or lock rows in a transaction that reads at a follower",
+                "cannot write or lock rows in a transaction that reads from a follower",
             )
-            .hint("SET atoll.read_consistency = 'cluster'.")
+            .hint("Run SET atoll.read_consistency = 'cluster' first.")
         })
     }
 
@@ -150,7 +150,10 @@ impl GroupBranch {
         let open = open.ok_or_else(|| Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended"))?;
         self.handle.check(Ok(()))?;
         if unfinished > 0 {
-            return Err(Error::new(ErrorKind::InFailedTransaction, "the transaction has failed and is rolled back"));
+            return Err(Error::new(
+                ErrorKind::InFailedTransaction,
+                "the transaction was rolled back because one of its writes failed",
+            ));
         }
         Ok((open, TransactionWork { ops: Arc::new(ops), locks, footprint }))
     }
@@ -262,7 +265,7 @@ impl Branch for GroupBranch {
         self.handle.call(self.branch.native_digest(&self.member_replica(at), range)).await
     }
 
-    /// Returns the leader's drift, plus the drift of the other members and any differences between the members' rows.
+    /// Returns the leader's schema drift, plus that of the other members and any differences between the members' rows.
     async fn drift(&self, at: &Replica) -> Result<Vec<Drift>> {
         let mut drift = self.handle.call(self.branch.drift(&self.member_replica(at))).await?;
         if drift.iter().all(|drift| drift.readable) {
@@ -302,13 +305,14 @@ impl Branch for GroupBranch {
     }
 
     fn rollback_to(&self, savepoint: u64) {
-        let (mut record, at) = (self.record.lock(), savepoint as usize);
-        let Some(Savepoint { member_savepoint, ops, locks, footprint, bytes }) = record.savepoints.get(at).copied()
+        let (mut record, position) = (self.record.lock(), savepoint as usize);
+        let Some(Savepoint { member_savepoint, ops, locks, footprint, bytes }) =
+            record.savepoints.get(position).copied()
         else {
             return;
         };
         self.branch.rollback_to(member_savepoint);
-        record.savepoints.truncate(at + 1);
+        record.savepoints.truncate(position + 1);
         record.ops.truncate(ops);
         record.locks.truncate(locks);
         record.footprint.truncate(footprint);

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time that a member has to catch up or respond while commits are paused.
 const PAUSED_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Prefix of a finding's detail when the member could not be read.
+/// Prefix of a `VERIFY` finding's detail when the member could not be read.
 const NOT_COMPARED: &str = "not compared";
 
 /// Returns true if a `VERIFY` finding reports that this member of the group could not be read.
@@ -53,7 +53,10 @@ pub(super) async fn check_adoption(driver: &Driver, at: &Replica) -> Result<()> 
             at.table.name
         ),
     )
-    .detail(format!("They have {} and {} rows, and different checksums.", digests[other].rows, digests[0].rows))
+    .detail(format!(
+        "The two tables have {} and {} rows, and different checksums.",
+        digests[other].rows, digests[0].rows
+    ))
     .hint("Stop all writes to the table, and copy it from one member to the others."))
 }
 
@@ -103,7 +106,8 @@ impl MemberSnapshots {
         MemberSnapshots(members.into_iter().zip(snapshots).collect())
     }
 
-    /// Returns the members whose replica differs from the most common content or cannot be read.
+    /// Returns a finding for each member whose replica cannot be read or differs from the most common content among the
+    /// members.
     pub(super) async fn differences(&self, at: &Replica) -> Vec<Drift> {
         let digest = async |(member, snapshot): &Snapshot| {
             let (copy, branch) = (member.replica(at), snapshot.clone()?);

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Time that a logged commit waits for a quorum before the client is told that the outcome is unknown.
+/// Time that a logged commit waits for a quorum before the client receives an error with an unknown outcome.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time that a commit waits for a quorum to be available before it is rejected without being logged.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +32,8 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_FOLLOWER_BACKLOG: u64 = 8 << 20;
 const THROTTLE_DELAY: Duration = Duration::from_millis(100);
 
-/// A transaction that only needs to be logged in order to commit. Dropping it rolls it back on the leader.
+/// A transaction that has passed all checks on the leader and only needs to be logged in order to commit. Dropping it
+/// rolls the transaction back on the leader.
 pub(super) struct StagedCommit {
     handle: MemberHandle,
     branch: BranchGuard,

@@ -1,8 +1,8 @@
 //! Compares the table definitions in a group's log with the catalog, before a driver's first leader serves.
 //!
-//! They disagree only if one side was restored. If the catalog is older, it would reuse the ids of the members' newer
-//! fragments and write rows with the wrong columns, so the group stays closed. After an operator accepts a loss, the
-//! members' tables are changed to match the catalog, whichever side is older.
+//! They disagree only if the members or the catalog were restored from a backup. If the catalog is older, it would
+//! reuse the IDs of the members' newer fragments and write rows with the wrong columns, so the group stays unavailable.
+//! After an operator accepts data loss, the members' tables are changed to match the catalog, whichever side is older.
 //!
 //! Invariant: a definition is committed in the log only after it is committed in the catalog.
 
@@ -23,8 +23,8 @@ use tokio::time::sleep;
 /// Delay before a failed comparison is retried with the current catalog.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Waits until the leader may serve. Until then, the group reports the cause as an error. `reconcile` is true if data
-/// loss was accepted.
+/// Waits until the members' table definitions are consistent with the catalog, so that the leader may serve. Until
+/// then, requests to the group fail with the cause. `reconcile` is true if data loss was accepted.
 pub(super) async fn wait_until_consistent(group: &SupervisedGroup, leader: &Arc<Leader>, reconcile: bool) {
     let name = leader.handle.driver.name();
     loop {
@@ -57,14 +57,14 @@ async fn check(group: &SupervisedGroup, handle: &MemberHandle) -> Result<()> {
                  older backup",
                 table.name
             );
-            let remedy = "Restore a newer backup of the data directory. Or drop the newer tables and columns";
+            let remedy = "Restore a newer backup of the data directory, or drop the newer tables and columns";
             return Err(group.loss_error(definition, &cause, remedy));
         }
     }
     Ok(())
 }
 
-/// Returns true if `stored` has gained or dropped a column or an index since it was defined as `known`.
+/// Returns true if a column or an index was added to or dropped from `stored` after the version `in_catalog`.
 fn is_newer(stored: &Table, known: &Table) -> bool {
     stored.next_column > known.next_column
         || stored.next_index > known.next_index

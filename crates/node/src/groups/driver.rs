@@ -60,9 +60,9 @@ pub(super) struct DriverState {
     pub(super) in_doubt: BTreeMap<PreparedName, (Index, Arc<TransactionWork>)>,
     /// Number of callers that have paused the creation of batches.
     pub(super) pauses: usize,
-    /// A member that has committed transactions which the log lacks.
+    /// A member that has committed transactions that are missing from the log.
     pub(super) conflict: Option<SiteId>,
-    /// The member that has promised a later epoch, which fences this driver.
+    /// The name of the member that has promised a later epoch to another driver, which fences this driver.
     pub(super) fenced_at: Option<String>,
     queue: VecDeque<Proposal>,
     /// Recent batches, each with the byte offset at which it starts.
@@ -262,8 +262,10 @@ impl Driver {
 
     /// Returns the error for a leader change (40001). Nothing of the transaction was logged.
     pub(super) fn leader_lost(&self) -> Error {
-        let message =
-            format!("the member of replica group \"{}\" that ran the transaction was lost or replaced", self.name());
+        let message = format!(
+            "the member of replica group \"{}\" that ran the transaction failed or is no longer the leader",
+            self.name()
+        );
         Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction.")
     }
 
@@ -279,7 +281,7 @@ impl Driver {
 /// Returns the error for an unavailable group (08006).
 pub(super) fn unavailable(group: &str, why: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::SiteUnavailable, format!("replica group \"{group}\" is unavailable: {why}"))
-        .hint("SELECT * FROM atoll.group_members shows the state of each member.")
+        .hint("Run SELECT * FROM atoll.group_members to see the state of each member.")
 }
 
 /// Runs `work` in its own task, so that a logged entry is processed to completion even if the caller is cancelled.
@@ -392,8 +394,8 @@ impl DriverState {
         }
     }
 
-    /// Returns the batches from `first` to `last`, limited to about [`MAX_TRANSFER_BYTES`] bytes. Returns `None` if `first` is not
-    /// in memory.
+    /// Returns the batches from `first` to `last`, limited to about [`MAX_TRANSFER_BYTES`] bytes. Returns `None` if
+    /// `first` is not in memory.
     pub(super) fn recent(&self, first: Index, last: Index) -> Option<Vec<Batch>> {
         let mut bytes = 0;
         let fits = |batch: &&Batch| {

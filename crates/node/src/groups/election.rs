@@ -27,8 +27,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// Delay before trying the next nominee after one has failed.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Delay after a nominee whose session or driver is ending. Without it, the loop would never yield to the task that
-/// records that end.
+/// Delay after choosing a nominee whose session or driver is ending. Without it, the loop would never yield to the task
+/// that records the failure.
 const YIELD_DELAY: Duration = Duration::from_millis(1);
 /// Time that open transactions have to finish during a leadership transfer.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -42,7 +42,7 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconc
     let previous = recover(&driver).await?;
     let local = setup.members.iter().copied().find(|member| setup.is_local(*member) && setup.is_in_cluster());
     let mut preferred = local.or(previous).or(setup.members.first().copied());
-    // Members are sealed concurrently, so give the preferred member a moment to respond.
+    // Members are sealed concurrently, so wait briefly for the preferred member to respond.
     let has_responded = |state: &DriverState| {
         preferred.is_none_or(|member| {
             state.members.get(&member).is_none_or(|k| k.last_probe_sent.is_some() || k.problem.is_some())
@@ -54,8 +54,8 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconc
         let nominee = driver.wait_until(|state| choose_nominee(&driver, state, preferred, &failed)).await;
         let ended = driver.stopped.child_token();
         let member = driver.update_state(|state| {
-            let known = &state.members[&nominee];
-            let member = (!known.session.is_cancelled()).then(|| known.member.clone())?;
+            let member_state = &state.members[&nominee];
+            let member = (!member_state.session.is_cancelled()).then(|| member_state.member.clone())?;
             state.leader_state = Some(LeaderState { member: nominee, ended: ended.clone() });
             Some(member)
         });
@@ -117,7 +117,7 @@ pub(super) async fn drain(handle: &MemberHandle) {
     }
 }
 
-/// Reads the in-doubt transactions from the adopted log, and returns the last leader.
+/// Reads the in-doubt transactions from the log that the driver adopted at startup, and returns the last leader.
 async fn recover(driver: &Driver) -> Result<Option<SiteId>> {
     let adopted = |state: &DriverState| {
         let from = state.log.adopted_from()?;
@@ -140,7 +140,7 @@ async fn recover(driver: &Driver) -> Result<Option<SiteId>> {
 }
 
 /// Returns the next leader: the preferred member if it is eligible, or else the choice of the group's policy. Members
-/// that have already failed come last.
+/// in `failed` are chosen only if there is no other candidate.
 fn choose_nominee(
     driver: &Driver,
     state: &DriverState,
@@ -170,21 +170,21 @@ fn nominate(
     let known = driver.setup.ordered_members(state);
     // Policies identify candidates by number, so use their positions in the list.
     let number = |member: &SiteId| known.iter().position(|k| k.member.id() == *member).map(|at| NodeId(at as u16 + 1));
-    let furthest = known.iter().map(|known| known.applied).max().unwrap_or(0);
-    let candidate = |(known, number): (&&MemberState, u16)| {
-        let votes = state.log.progress(known.member.id()).is_some_and(Progress::votes);
+    let furthest = known.iter().map(|k| k.applied).max().unwrap_or(0);
+    let candidate = |(k, number): (&&MemberState, u16)| {
+        let votes = state.log.progress(k.member.id()).is_some_and(Progress::votes);
         Candidate {
             node: NodeId(number),
-            state: if votes && known.is_healthy(driver.setup.options.failure_timeout) {
+            state: if votes && k.is_healthy(driver.setup.options.failure_timeout) {
                 Liveness::Alive
             } else {
                 Liveness::Down
             },
-            position: Position { epoch: 0, index: furthest.saturating_sub(state.lag(known)) },
-            uptime: known.up_since.map_or(Duration::ZERO, |since| since.elapsed()),
-            crashes: known.crashes,
+            position: Position { epoch: 0, index: furthest.saturating_sub(state.lag(k)) },
+            uptime: k.up_since.map_or(Duration::ZERO, |since| since.elapsed()),
+            crashes: k.crashes,
             round_trips: BTreeMap::new(),
-            apply: known.latency.unwrap_or_default(),
+            apply: k.latency.unwrap_or_default(),
             load: 0,
         }
     };
@@ -244,7 +244,8 @@ pub(super) async fn elect(
     let MemberHandle { driver, member, ended, .. } = &leader.handle;
     let unknown = |error| Error::new(ErrorKind::InvalidParameterValue, format!("{error}"));
     let policy = policy.map(str::parse::<Policy>).transpose().map_err(unknown)?.unwrap_or(driver.setup.policy);
-    // The `raft` policy would always keep the current leader, but the caller has asked for an election.
+    // The `raft` policy would always keep the current leader, so ignore the incumbent when an election is requested
+    // explicitly.
     let incumbent = (policy != Policy::Raft).then(|| member.id());
     let (nominee, candidates) = driver.with_state(|state| nominate(driver, state, policy, incumbent, &BTreeSet::new()));
     let has_quorum = driver.with_state(|state| state.log.has_quorum());

@@ -25,7 +25,7 @@ pub(super) struct Header {
     pub(super) epoch: Epoch,
     /// The current or incoming leader at that time.
     pub(super) leader: Option<SiteId>,
-    /// Every transaction that is still in doubt after this batch was prepared after this index.
+    /// An index that precedes the prepare entry of every transaction that is still in doubt after this batch.
     pub(super) checkpoint: Index,
     /// True if the batch's only entry contains DDL, which some servers run outside transactions.
     pub(super) has_ddl: bool,
@@ -42,7 +42,7 @@ pub(super) struct CommitMarker {
 /// A state change of one transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Entry {
-    /// Commits a transaction that ran on member `at`.
+    /// Commits a transaction that ran on the member `origin`.
     Commit { mark: CommitMarker, at: SiteId, ops: Arc<Vec<Op>>, resolves: Option<PreparedName> },
     /// Prepares a transaction.
     Prepare(PreparedName, Arc<TransactionWork>),
@@ -161,7 +161,7 @@ impl Batch {
     }
 }
 
-/// Appends the encoding of `value` to `to`.
+/// Appends the encoding of `value` to `buffer`.
 pub(super) fn encode_into(value: &impl Serialize, to: Vec<u8>) -> Result<Vec<u8>> {
     postcard::to_extend(value, to).map_err(|error| Error::internal(format!("could not encode log entry: {error}")))
 }

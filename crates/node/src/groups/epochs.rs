@@ -1,10 +1,11 @@
 //! Assigns epochs to the drivers of a group.
 //!
-//! The upper half of an epoch is the node's incarnation number. A restored data directory repeats incarnation numbers,
-//! so the lower half starts at a random value, and a starting process skips past the epochs that it finds on members.
+//! The upper 32 bits of an epoch are the node's incarnation number. A restored data directory repeats incarnation
+//! numbers, so the lower 32 bits start at a random value, and a starting process skips past the epochs that it finds on
+//! members.
 //!
-//! Invariants: epochs increase. A process that is fenced on a member that it had sealed never overtakes the other
-//! driver, because the two would keep fencing each other.
+//! Invariants: epochs increase. If another driver fences this process on a member that this process had already sealed,
+//! this process does not skip past that driver's epoch. Otherwise the two would keep fencing each other.
 
 use atoll_model::SiteId;
 use atoll_protocol::group::Epoch;

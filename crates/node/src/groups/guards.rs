@@ -1,7 +1,7 @@
 //! Validates a new or changed group definition before it is committed.
 //!
-//! Invariant: the checks leave nothing on a member, except the tables that Atoll keeps on every server that it writes
-//! to.
+//! Invariant: the checks leave no data on a member, except the bookkeeping tables that Atoll creates on every server
+//! that it writes to.
 
 use super::MemberSites;
 use super::check::CATCH_UP_TIMEOUT;
@@ -82,12 +82,14 @@ impl GroupDraft<'_> {
             self.stored_replicas.iter().filter(|(site, _)| *site == group).map(|(_, f)| *f).collect();
         let has_log = member.store.exists().await?;
         if has_log {
-            // A former member is emptied of the fragments that it stored for the group.
+            // When a former member rejoins, the fragments that it stored for the group are deleted, so they count as
+            // the group's own.
             own.extend(
                 member.store.definitions(&*member.store.begin_read_only().await?).await?.into_iter().map(|(f, _)| f),
             );
         }
-        // A site stores a fragment under its ID, whichever group it belongs to.
+        // A site stores a replica under its fragment ID, regardless of the group, so two replicas of one fragment would
+        // collide.
         if self.stored_replicas.iter().any(|(site, fragment)| own.contains(fragment) && is_other(site)) {
             let error = Error::new(
                 ErrorKind::ObjectInUse,

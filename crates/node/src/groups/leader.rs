@@ -19,7 +19,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// Time for which callers wait while a group has no leader. After that they fail immediately.
+/// Maximum time that callers wait while a group has no leader. Once the group has been without a leader for longer,
+/// they fail immediately.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Interval between checks for whether the leader's site is reachable again.
@@ -73,8 +74,8 @@ impl MemberHandle {
 
     /// Begins a branch.
     pub(super) async fn begin(&self, options: BranchOptions) -> Result<BranchGuard> {
-        // The log restores a commit that a crash undoes. A remote server must still commit synchronously, because the
-        // driver might not notice its restart before the next read.
+        // A local member may commit asynchronously, because the log restores a commit that a crash undoes. A remote
+        // server must still commit synchronously, because the driver might not detect its restart before the next read.
         let synchronous_commit = !self.driver.setup.is_local(self.member.id());
         let branch = self.call(self.member.site.begin(BranchOptions { synchronous_commit, ..options })).await?;
         let number = self.open.next_number.fetch_add(1, Ordering::Relaxed);
@@ -212,7 +213,7 @@ impl LeaderSlot {
         });
     }
 
-    /// Makes transactions wait for the first leader.
+    /// Starts the period in which transactions wait for the first leader.
     pub(super) fn expect_leader(&self) {
         self.0.send_modify(|status| status.vacant_since = Some(Instant::now()));
     }
@@ -257,8 +258,8 @@ impl LeaderSlot {
         if !member.site.is_down() {
             return Some(leader);
         }
-        // Any request would fail immediately, so wait for the probe's verdict, which can take as long as the group's
-        // timeout.
+        // The site is marked down, so any request would fail immediately. Wait for the result of a probe, which can
+        // take as long as the group's failure timeout.
         member.suspected.notify_one();
         let deadline = Instant::now() + 2 * driver.setup.options.failure_timeout;
         while member.site.is_down() && !ended.is_cancelled() && Instant::now() < deadline {

@@ -139,7 +139,7 @@ fn table_id(owner: Owner, engine: SiteEngine, table: RelationId) -> RelationId {
     RelationId(1 << 31 | hash_values(&[&group, &member, &table]) as u32)
 }
 
-/// The sites that can be members of a group, as the node provides them.
+/// The node's sites, as needed to open them as members of a group.
 pub(crate) trait MemberSites: Send + Sync {
     /// Opens a site with its own connection pool.
     fn open_member(&self, definition: &Definition) -> Result<Arc<dyn Site>>;

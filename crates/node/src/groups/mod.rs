@@ -1,27 +1,35 @@
-//! Replica groups: sites whose rows are at several other sites, their *members*, which agree by a replicated log.
+//! Replica groups. A replica group is a site whose rows are stored on several other sites, its *members*, which stay
+//! consistent through a replicated log.
 //!
-//! Transactions run at one member, the *leader*, and only there are locks. A commit is first an entry of the log, at a
-//! quorum of the members; then the transaction's own branch commits at the leader, which is the entry's *effect* there;
-//! the other members apply the entry later. The *driver* orders the log and chooses the leader. It runs at the node
-//! that leads the term, and outlives leaders: so when one is lost, the log goes on, and what is in it is known.
+//! Transactions run on one member, the *leader*, and only the leader holds locks. A commit has three steps:
 //!
-//! | module | what it does |
+//! 1. Its log entry is written to a quorum of the members.
+//! 2. The transaction's own branch commits on the leader, which applies the entry there.
+//! 3. The other members apply the entry later.
+//!
+//! The *driver* orders the log and elects the leader. It runs on the cluster coordinator and outlives any one leader.
+//! When a leader fails, the log therefore continues, and the driver still has its contents.
+//!
+//! | module | purpose |
 //! |---|---|
-//! | `site`, `branch` | the port, as every site has it |
-//! | `supervise`, `roster` | begins a driver, and another one when the definition changes or the last one cannot go on; who the members are |
-//! | `driver` | what the driver's tasks share: [`atoll_protocol::group`], batches, what is known of members |
-//! | `replicate`, `probe`, `apply`, `rebuild` | a member's tasks: its log, its signs of life, its rows, a new copy |
-//! | `election`, `leader`, `commit` | who leads, what lasts as long as it does, and how transactions end there |
-//! | `entry`, `replay`, `footprint` | what is in the log, how it becomes rows, and which entries conflict |
-//! | `member`, `store` | a member's connections, and the table in which it keeps its log |
-//! | `epochs`, `rollback`, `definitions` | detect that a member or the catalog was restored from a backup |
-//! | `repair` | accept a loss of data, rebuild a member |
+//! | `site`, `branch` | the `Site` and `Branch` implementations for a group |
+//! | `supervise`, `roster` | starts a driver, and restarts it if the group's definition changes or the driver fails; the list of members |
+//! | `driver` | state shared by the driver's tasks: [`atoll_protocol::group`], batches and member status |
+//! | `replicate`, `probe`, `apply`, `rebuild` | per-member tasks: log replication, health checks, applying entries, and rebuilding the member |
+//! | `election`, `leader`, `commit` | leader election, the state of the current leader, and commits on the leader |
+//! | `entry`, `replay`, `footprint` | the log entry format, replay of entries as row writes, and conflict detection between entries |
+//! | `member`, `store` | a member's connections, and the table that stores its log |
+//! | `epochs`, `rollback`, `definitions` | detects that a member or the catalog was restored from a backup |
+//! | `repair` | manual repair: accepting data loss, rebuilding a member |
 //! | `row_limit` | rejects rows that a member could not store |
-//! | `guards`, `check`, `status` | guards, comparisons of members, and what is shown |
+//! | `guards`, `check`, `status` | checks on DDL, comparison of members, and data for the system views |
 //!
-//! Invariants: no member shows what is not committed; a leader shows all that clients were told to be committed; an
-//! entry has its effect at each member exactly once; of two entries that conflict, the later one was worked out from
-//! the effect of the earlier one.
+//! Invariants:
+//!
+//! - No member exposes uncommitted data.
+//! - The leader exposes every commit that was acknowledged to a client.
+//! - Each entry is applied exactly once on each member.
+//! - If two entries conflict, the transaction of the later entry saw the changes of the earlier one.
 
 mod apply;
 mod branch;

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Number of probes per group timeout.
+/// Number of probes per failure timeout of the group.
 const PROBES_PER_TIMEOUT: u32 = 4;
-/// Time for which any member may be unresponsive, as a multiple of the group timeout. It is long because a follower
-/// blocks nothing.
+/// Maximum time for which any member may be unresponsive, as a multiple of the group's failure timeout. It is long
+/// because an unresponsive follower does not block transactions.
 const MAX_SILENCE_FACTOR: u32 = 10;
 /// Minimum expected write rate of a busy member, in bytes per second.
 const MIN_WRITE_RATE: f64 = 5e6;

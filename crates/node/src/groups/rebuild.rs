@@ -1,9 +1,9 @@
-//! Rebuilds a member from a snapshot of another member, and empties members that have left.
+//! Rebuilds a member from a snapshot of another member (the *donor*), and deletes the group's data from former members.
 //!
 //! Invariants:
 //!
 //! - A member is marked blank from before its first row is deleted until its last row is copied.
-//! - Only replicas that the member has recorded as the group's are removed.
+//! - Only replicas that the member has recorded as belonging to the group are removed.
 //! - Rows, commit markers and the applied index come from a single snapshot.
 
 use super::driver::{Driver, DriverState, MemberState};
@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 /// Number of rows per scan batch.
 const SCAN_BATCH_ROWS: usize = 256;
-/// Timeout for emptying a member that has left.
+/// Timeout for deleting the group's data from a former member.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Rebuilds a member and makes it a learner.
@@ -51,7 +51,7 @@ pub(super) async fn run(driver: &Driver, member: &Member, history: &History) -> 
     session.run_until_cancelled(copy_from_donor(driver, &donor, member, history)).await.unwrap_or_else(lost)
 }
 
-/// Removes the group's data from a member that has left, if it is reachable.
+/// Removes the group's data from a former member, if it is reachable.
 pub(super) async fn retire(driver: &Driver, member: &Member) {
     let emptied = async {
         member.store.seal(driver.epoch).await?;
@@ -79,7 +79,7 @@ pub(super) async fn remove_tables(driver: &Driver, member: &Member) -> Result<()
     super::apply::abort_leftover_prepared(driver, member).await?;
     let definitions = store.definitions(&*store.begin_read_only().await?).await?;
     for (fragment, _) in definitions {
-        // A purge is not fenced by the epoch promise, so check the lease.
+        // The member's promised epoch does not fence a purge, so check the lease instead.
         driver.setup.check_lease()?;
         member.site.purge(fragment).await?;
     }

@@ -1,7 +1,8 @@
 //! Repairs that an operator requests: continuing after data loss, and rebuilding one member.
 //!
-//! Invariant: a loss is accepted only for a group that cannot otherwise open. The roster records the acceptance before
-//! any member is changed, so after a crash in between the group is still closed and the request can be repeated.
+//! Invariant: data loss is accepted only for a group that cannot otherwise start serving. The roster records the
+//! acceptance before any member is changed, so after a crash in between the group is still unavailable and the request
+//! can be repeated.
 
 use super::check::CATCH_UP_TIMEOUT;
 use super::driver::{Driver, DriverState, unavailable};
@@ -17,17 +18,17 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// An accepted loss, for the next driver to carry out.
+/// An operator's acceptance of data loss, which the next driver applies.
 pub(super) struct Recovery {
     /// The member to continue from. `None` if the log is intact and only the definitions disagree with the catalog.
     pub(super) survivor: Option<SiteId>,
     pub(super) done: oneshot::Sender<Result<()>>,
 }
 
-/// Reopens a group that cannot open because it lost data. The group continues from its most advanced member and
+/// Recovers a group that is unavailable because it lost data. The group continues from its most advanced member and
 /// rebuilds the others. Must be called on the coordinator.
 ///
-/// Returns false, and changes nothing, if the group can open without help or too few members respond to commit
+/// Returns false, and changes nothing, if the group can recover by itself or too few members respond to commit
 /// anything.
 ///
 /// # Errors
@@ -55,7 +56,8 @@ pub(crate) async fn accept_loss(site: &GroupSite, group: SiteId) -> Result<bool>
         return Err(unavailable(&setup.group.name, "its recovery was interrupted"));
     };
     outcome?;
-    // A small group serves again when this returns. A large one is still rebuilding its members.
+    // Wait a limited time for a leader. A small group is serving again by then. A large one may still be rebuilding its
+    // members.
     setup.leader_slot.leader().await;
     Ok(true)
 }
@@ -69,7 +71,7 @@ fn has_complete_voter(state: &DriverState) -> bool {
     })
 }
 
-/// Returns the most advanced reachable member, or `None` if there is no loss to accept or it cannot be accepted.
+/// Returns the most advanced reachable member, or `None` if no data was lost or too few members are reachable.
 async fn choose_survivor(
     group: &SupervisedGroup,
     setup: &DriverSetup,
@@ -111,7 +113,7 @@ async fn inspect(setup: &DriverSetup, id: SiteId) -> Result<Inspection> {
     if member.store.exists().await? { member.store.inspect().await } else { Ok(Inspection::default()) }
 }
 
-/// Makes the survivor of an accepted loss a voter, before the driver starts its tasks.
+/// Makes the member from which the group continues after data loss a voter. Call it before the driver starts its tasks.
 pub(super) async fn promote(driver: &Driver, survivor: SiteId) -> Result<()> {
     let member = driver.setup.open(survivor)?;
     let store = &member.store;

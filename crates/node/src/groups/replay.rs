@@ -1,6 +1,6 @@
 //! Replays log entries into a member's rows and table definitions.
 //!
-//! Images are merged by key, so any number of entries costs one lock call and one write call per fragment.
+//! Row images are merged by key, so any number of entries costs one lock call and one write call per fragment.
 //!
 //! Invariant: a key has a row if and only if the log expects one. Otherwise the replica has diverged, and the replay
 //! fails instead of overwriting it.
@@ -176,7 +176,7 @@ fn map_unique_violation(replica: &Replica, error: Error) -> Error {
     }
 }
 
-/// A key with the sites' equality semantics: both zeros are equal, and so are all NaNs.
+/// A key that is compared as sites compare it: positive and negative zero are equal, and so are all NaNs.
 struct Key(Vec<Value>);
 
 impl PartialEq for Key {

@@ -28,7 +28,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const SOURCE_ATTEMPTS: u32 = 50;
 /// Interval between deletions of trimmed batches.
 const GC_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which a member without data is sealed again while the group cannot open. Its disk may have been
+/// Interval at which a member without data is sealed again while the group cannot start, in case its disk has been
 /// restored.
 const RESEAL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -171,7 +171,8 @@ async fn read_batches(driver: &Driver, first: Index, last: Index) -> Result<Vec<
             state.log.progress(source)?.matched,
         ))
     };
-    // Retry, because a source may be about to be aligned.
+    // Retry, because a member that has the batch may become usable as a source once its log is aligned with the
+    // driver's.
     for _ in 0..SOURCE_ATTEMPTS {
         if let Some(batches) = driver.with_state(|state| state.recent(first, last)) {
             return Ok(batches);

@@ -1,12 +1,13 @@
-//! Detects members that were rolled back to an older state, and commits that the adopted log has lost.
+//! Detects members that were rolled back to an older state, and commits that are missing from the log that the driver
+//! adopted at startup.
 //!
 //! A member's *watermark* is the last committed position that it acknowledged. A driver tracks it exactly, and stores
 //! it in the roster every few seconds for later drivers. A member is *stale* if its log ends before its watermark, or
 //! if its store is marked as restored. The protocol treats a stale member as blank: it does not count towards any
 //! quorum and is rebuilt.
 //!
-//! Invariant: a member that has applied a commit that the adopted log lacks is not changed until an operator accepts
-//! the loss.
+//! Invariant: if a member has applied a commit that is missing from the adopted log, the member is not changed until an
+//! operator accepts the data loss.
 
 use super::Roster;
 use super::driver::Driver;
@@ -27,7 +28,7 @@ pub(super) struct RollbackDetector {
     watermarks: Mutex<Watermarks>,
     /// See [`Roster::loss_accepted`].
     loss_accepted: Epoch,
-    /// The member from which this driver continues after an accepted loss.
+    /// The member from which this driver continues after data loss was accepted.
     survivor: Option<SiteId>,
 }
 
@@ -60,7 +61,7 @@ impl RollbackDetector {
         (is_behind && log.standing == MemberRole::Voter) || self.is_abandoned(member, log)
     }
 
-    /// Returns true if an operator discarded this log by accepting a loss.
+    /// Returns true if an operator discarded this log by accepting data loss.
     fn is_abandoned(&self, member: SiteId, log: &MemberLog) -> bool {
         self.survivor != Some(member) && log.history.epoch_of(Index::MAX).unwrap_or(0) < self.loss_accepted
     }
@@ -77,7 +78,8 @@ pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
     let log = match store.seal(driver.epoch).await {
         Err(error) if error.kind() == ErrorKind::CoordinatorChanged => {
             let promised = store.inspect().await?.epoch;
-            // While the lease is valid, no later coordinator exists, so the promise must predate a restore.
+            // While the lease is valid, no later coordinator exists, so the member's higher epoch must date from before
+            // a restore.
             if driver.setup.check_lease().is_ok() {
                 driver.epochs.overtake(id, promised);
             }

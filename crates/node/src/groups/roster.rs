@@ -1,10 +1,10 @@
-//! A group's roster, stored in the node's metadata: the quorum rule by which a driver seals members, and the former
-//! members that may still have the group's tables.
+//! A group's roster, stored in the node's metadata. It holds the quorum configuration with which a driver seals
+//! members, and the former members that may still have the group's tables.
 //!
 //! The roster also holds the data that later drivers need to detect restored members ([`super::rollback`]).
 //!
-//! It is first stored once every member has an empty log. A member that is later found without a log has therefore lost
-//! it.
+//! The roster is first stored once every member has an empty log. A member that is later found without a log has
+//! therefore lost it.
 //!
 //! Invariants: a driver accesses only the sites in the roster and in the definition. A new driver reads the roster only
 //! after the previous driver has finished storing it.
@@ -40,13 +40,13 @@ pub(crate) struct Roster {
     /// The last committed position that each member is known to have acknowledged.
     #[serde(default, skip_serializing_if = "Watermarks::is_empty")]
     pub(super) watermarks: Watermarks,
-    /// A member that has committed transactions which the log lacks. The group is stopped while this is set.
+    /// A member that has committed transactions that are missing from the log. The group is stopped while this is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) conflict: Option<SiteId>,
-    /// The epoch in which a loss was last accepted, or 0. A member that last followed an earlier epoch is rebuilt.
+    /// The epoch in which data loss was last accepted, or 0. A member whose log ends in an earlier epoch is rebuilt.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) loss_accepted: Epoch,
-    /// True from an accepted loss until the members' tables match the catalog.
+    /// True from the acceptance of data loss until the members' tables match the catalog.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) reconcile: bool,
 }
@@ -136,7 +136,7 @@ pub(super) async fn persist_watermarks_once(group: &SupervisedGroup, driver: &Dr
     store_once(&driver.setup, &|roster: &mut Roster| roster.watermarks.clone_from(&watermarks)).await.map(drop)
 }
 
-/// Completes a pending change of the quorum rule.
+/// Completes a pending change of the quorum configuration.
 pub(super) async fn change_rule(group: Arc<SupervisedGroup>, driver: Arc<Driver>) -> Result<()> {
     let due = |state: &DriverState| match state.log.config_to_store() {
         Some(rule) => Some(Some(rule.clone())),
@@ -161,15 +161,15 @@ pub(super) async fn change_rule(group: Arc<SupervisedGroup>, driver: Arc<Driver>
 
 /// Removes the tables of a former member if it is reachable, and deletes it from the roster.
 pub(super) async fn retire_member(group: Arc<SupervisedGroup>, driver: Arc<Driver>, id: SiteId) -> Result<()> {
-    // Its site may have been dropped.
+    // The former member's site may have been dropped.
     if let Ok(member) = driver.setup.open(id) {
         rebuild::retire(&driver, &member).await;
     }
     store(&group, &driver.setup, move |roster| roster.left.retain(|site| *site != id)).await.map(drop)
 }
 
-/// Updates the roster, creating it with the definition's rule if necessary. Retries until the write succeeds or the
-/// group is stopped.
+/// Updates the roster, creating it with the definition's quorum configuration if necessary. Retries until the write
+/// succeeds or the group is stopped.
 pub(super) async fn store(
     group: &SupervisedGroup,
     setup: &Arc<DriverSetup>,

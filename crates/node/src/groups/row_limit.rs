@@ -21,7 +21,7 @@ const SMALL_ROW: usize = 64 << 10;
 /// Upper bounds on a statement's overhead in bytes: per column, and for the table name and key.
 const COLUMN_OVERHEAD: usize = 256;
 const STATEMENT_OVERHEAD: usize = 4096;
-/// How often a member's limit is read, so that it is known when the member goes down.
+/// Interval between reads of a member's limit, so that a recent value is available if the member goes down.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps a member's limit up to date. Never returns.
@@ -55,8 +55,8 @@ pub(super) async fn check(leader: &MemberHandle, table: &Table, changes: &[RowCh
     }
     let driver = &*leader.driver;
     let Some(size) = changes.iter().filter_map(|change| statement_size(table, change)).max() else { return Ok(()) };
-    let members: Vec<Arc<Member>> =
-        driver.with_state(|state| state.members_where(|_| true).map(|known| known.member.clone()).collect());
+    let members: Vec<Arc<Member>> = driver
+        .with_state(|state| state.members_where(|_| true).map(|member_state| member_state.member.clone()).collect());
     let limits = join_all(members.iter().map(|member| refresh(driver, member))).await;
     let known = members.iter().zip(limits).filter_map(|(member, limit)| Some((limit?, member.name.as_str())));
     match known.min() {

@@ -97,7 +97,7 @@ impl GroupSite {
         &self.supervised
     }
 
-    /// Stores the members' watermarks before a clean shutdown. On failure, the slightly older stored ones remain.
+    /// Stores the members' watermarks before a clean shutdown. If this fails, the previously stored watermarks remain.
     pub(crate) async fn record_watermarks(&self) {
         if let Ok(driver) = self.supervised.current_driver() {
             let _ = timeout(RECORD_TIMEOUT, roster::persist_watermarks_once(&self.supervised, &driver)).await;
@@ -144,7 +144,8 @@ impl GroupSite {
         if let Ok(driver) = self.supervised.current_driver()
             && let Some(cause) = driver.with_state(status::describe_data_loss)
         {
-            let remedy = "Start the members that have the data. If it is lost, continue from the most advanced member";
+            let remedy =
+                "Start the members that have the data. If the data is lost, continue from the most advanced member";
             return self.supervised.loss_error(&driver.setup.group, &cause, remedy);
         }
         let problem = self.info().and_then(|info| info.problem);
@@ -250,8 +251,8 @@ impl Site for GroupSite {
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
         let known = self.last_leader().map(|leader| leader.handle.member.site.statistics(fragment));
-        // Each member counts modifications separately, so return a new value every time rather than imply unchanged
-        // content.
+        // Each member counts modifications separately, so the counts of different leaders are not comparable. Return a
+        // new value every time, so that callers never assume unchanged content.
         FragmentStatistics { modifications: wall_clock().cast_unsigned(), ..known.unwrap_or_default() }
     }
 

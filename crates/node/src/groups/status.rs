@@ -110,7 +110,7 @@ fn member_info(state: &DriverState, member_state: &MemberState, leads: bool) -> 
     }
 }
 
-/// Describes the members of a group that cannot open because some of them have lost data. Returns `None` for any other
+/// Describes the members of a group that cannot start because some of them have lost data. Returns `None` for any other
 /// group.
 pub(super) fn describe_data_loss(state: &DriverState) -> Option<String> {
     let rule = state.log.config();

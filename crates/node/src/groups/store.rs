@@ -3,13 +3,15 @@
 //!
 //! | kind of row | key | body |
 //! |---|---|---|
-//! | promise | | [`Promise`]: owner, promised epoch, standing, history and trim point |
+//! | promise | | [`Promise`]: owner, promised epoch, role, history and trim point |
 //! | applied | | [`Applied`] |
 //! | probe | | a counter that each probe increments |
 //! | commit marker | epoch, number | empty |
 //! | definition | fragment | the table definition of the replica |
 //! | batch | index, piece | a piece of the batch |
-//! | restore count | | the [`RESTORE_COUNT`] under which the member was built (no row: zero), or [`ROLLED_BACK`] |
+//! | restore count | | the store's [`RESTORE_COUNT`] when the member was built (no row: zero), or [`ROLLED_BACK`] |
+//!
+//! To *seal* a member is to make it promise to reject older epochs.
 //!
 //! Invariant: a transaction that changes the log has locked the promise row and found its own epoch there. A write from
 //! an older epoch therefore either completes before a seal or has no effect.
@@ -40,10 +42,10 @@ pub(super) const MAX_TRANSFER_BYTES: usize = 4 << 20;
 const CHUNK_ROWS: usize = 128;
 /// Lock timeout for a member's internal transactions, which are retried.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
-/// A restore count that no store has. It marks a member that a probe found rolled back.
+/// A sentinel restore count that never occurs in a store. It marks a member whose rollback was detected by a probe.
 const ROLLED_BACK: u64 = u64::MAX;
 
-/// The first column of the key.
+/// The kind of a row, stored in the first column of the key.
 #[derive(Clone, Copy)]
 enum Kind {
     Promise,
@@ -206,7 +208,8 @@ impl MemberStore {
     /// Reads the state of a member that has the table.
     pub(super) async fn inspect(&self) -> Result<Inspection> {
         let branch = self.begin_read_only().await?;
-        // Read this before the promise, so that nothing it covers was applied under a later promise.
+        // Read the applied position before the promise, so that it includes nothing that was applied under a later
+        // promise.
         let applied = self.applied(&*branch).await?;
         let promise = self.get::<Promise>(&*branch, Kind::Promise).await?.ok_or_else(missing_table_error)?;
         let (epoch, is_marked_stale) = (promise.epoch, self.is_marked_stale(&*branch).await?);
@@ -379,12 +382,12 @@ impl MemberStore {
         marks: &[CommitMarker],
     ) -> Result<Vec<CommitMarker>> {
         let keys: Vec<_> = marks.iter().map(|mark| key(Kind::Mark, mark.epoch, mark.number)).collect();
-        Ok(self.delete_chunk(branch, &keys).await?.iter().map(|key| mark(key)).collect())
+        Ok(self.delete_chunk(branch, &keys).await?.iter().map(|key| marker_from_key(key)).collect())
     }
 
     /// Returns the commit markers that `branch` sees.
     pub(super) async fn marks(&self, branch: &dyn Branch) -> Result<Vec<CommitMarker>> {
-        self.scan(branch, keys(kind_range(Kind::Mark)))?.map_ok(|key| mark(&key)).try_collect().await
+        self.scan(branch, keys(kind_range(Kind::Mark)))?.map_ok(|key| marker_from_key(&key)).try_collect().await
     }
 
     /// Returns the fragments that `branch` sees, each with its logged table definition.
@@ -502,7 +505,7 @@ fn number(row: &[Value], at: usize) -> u64 {
     row[at].as_i64().unwrap_or_default().cast_unsigned()
 }
 
-fn mark(key: &[Value]) -> CommitMarker {
+fn marker_from_key(key: &[Value]) -> CommitMarker {
     CommitMarker { epoch: number(key, 1), number: number(key, 2) }
 }
 

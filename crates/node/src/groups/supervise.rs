@@ -104,8 +104,8 @@ impl DriverSetup {
     /// Returns the driver's members in the order of the definition, followed by those that are leaving.
     pub(super) fn ordered_members<'a>(&self, state: &'a DriverState) -> Vec<&'a MemberState> {
         let mut known: Vec<&MemberState> = state.members_where(|_| true).collect();
-        known.sort_by_key(|known| {
-            self.members.iter().position(|member| *member == known.member.id()).unwrap_or(usize::MAX)
+        known.sort_by_key(|member_state| {
+            self.members.iter().position(|member| *member == member_state.member.id()).unwrap_or(usize::MAX)
         });
         known
     }
@@ -139,7 +139,7 @@ pub(super) struct SupervisedGroup {
     pub(super) epochs: Arc<Epochs>,
     /// The latest committed catalog. A [`DriverSetup`] holds the catalog in which the group's definition last changed.
     pub(super) latest_catalog: Mutex<Arc<Catalog>>,
-    /// An accepted loss that the next driver carries out.
+    /// An operator's acceptance of data loss, which the next driver applies.
     pub(super) recovery: Mutex<Option<Recovery>>,
     /// The reason why the group must not serve although its members are reachable.
     pub(super) blocked: Mutex<Option<Error>>,
@@ -186,7 +186,7 @@ impl SupervisedGroup {
         })
     }
 
-    /// Returns the error for a group whose log lacks commits that `member` has.
+    /// Returns the error for a group whose log is missing commits that `member` has.
     pub(super) fn conflict_error(&self, group: &Definition, member: SiteId) -> Error {
         let name = self.catalog().site_name(member);
         let cause = format!(
@@ -194,7 +194,8 @@ impl SupervisedGroup {
              without them"
         );
         let remedy = format!(
-            "Back up the members. To keep the data of \"{name}\" instead of the newest, empty the others. Then continue"
+            "Back up the members. To keep the data of \"{name}\" instead of the newest data, empty the other members. \
+Then continue"
         );
         self.loss_error(group, &cause, &remedy)
     }
@@ -238,7 +239,7 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, leader_slot: Arc<LeaderSlot
     };
     group.stopped.run_until_cancelled(drivers).await;
     *group.driver.lock() = Err(Error::new(atoll_model::ErrorKind::SiteUnavailable, "the replica group is stopped"));
-    // A leader may have been installed at the last moment.
+    // A leader may have been installed just before the group was stopped.
     leader_slot.clear();
 }
 
@@ -265,7 +266,8 @@ async fn drive(
     }
 }
 
-/// Records an accepted loss in the roster, and creates a driver that continues from `survivor`, if there is one.
+/// Records the acceptance of data loss in the roster, and creates a driver that continues from `survivor`, if there is
+/// one.
 async fn start_after_loss(
     group: &SupervisedGroup,
     setup: &Arc<DriverSetup>,
@@ -286,7 +288,7 @@ async fn start_after_loss(
     tracing::warn!(
         group = setup.group.name,
         from = from.as_deref(),
-        "a replica group continues after an accepted loss"
+        "a replica group continues after data loss was accepted"
     );
     if survivor.is_some() {
         watermarks.clear();
@@ -300,7 +302,7 @@ async fn start_after_loss(
     Ok((driver, roster))
 }
 
-/// Creates a driver, unless the group is stopped by a conflict.
+/// Creates a driver. Fails if the roster records a member with commits that are missing from the log.
 async fn start(
     group: &SupervisedGroup,
     setup: &Arc<DriverSetup>,

@@ -39,8 +39,8 @@ pub(super) struct LocalReplica {
     pub(super) site: SiteId,
     /// Held while the replica is changed, except by transactions.
     pub(super) maintenance: Arc<tokio::sync::Mutex<MaintenanceState>>,
-    /// The cached progress and the store time at which it was read. Keyed by the replica's placement, on which
-    /// staleness depends.
+    /// The cached progress and the store time at which it was read. It is valid only for the stored allocation status,
+    /// because that status determines whether the replica is stale.
     pub(super) cached_progress: Mutex<Option<(AllocationStatus, (ReplicaProgress, u64))>>,
     /// True once the replica's clock covers any rows that it received from a split or merge.
     pub(super) is_base_registered: AtomicBool,
@@ -52,9 +52,9 @@ pub(super) struct LocalReplica {
 #[derive(Default)]
 pub(super) struct MaintenanceState {
     pub(super) floor: GcTracker,
-    /// The replicas from which the floor was computed.
+    /// The replicas from which the garbage collection floor was computed.
     pub(super) floor_replicas: Vec<SiteId>,
-    /// Time of the last check.
+    /// Time of the last garbage collection check.
     pub(super) last_check: Option<Instant>,
     /// Time of the last failure.
     pub(super) last_failure: Option<Instant>,
@@ -121,7 +121,7 @@ impl Layout {
     /// Returns the fragment and the state of a local replica.
     ///
     /// # Errors
-    /// `SiteUnavailable` if the requester has a different catalog.
+    /// `SiteUnavailable` if the replica is not in this layout, because the requester has a different catalog.
     pub(super) fn local(&self, id: LeaderlessReplicaId) -> Result<(&LeaderlessFragment, &Arc<LocalReplica>)> {
         let found = self.fragments.get(&id.0).zip(self.locals.get(&id));
         found.ok_or_else(|| unavailable("leaderless table is not in the current catalog of the requested node"))
@@ -141,8 +141,8 @@ impl LeaderlessFragment {
         Replica { site, fragment: self.id(), table: self.table.clone() }
     }
 
-    /// Returns a site's placement for this fragment. A stale replica counts as outside, because it must be rebuilt
-    /// before it returns.
+    /// Returns a site's allocation status for this fragment. A stale replica counts as unallocated, because it must be
+    /// rebuilt before it serves again.
     pub(super) fn place(&self, site: SiteId) -> AllocationStatus {
         match self.fragment() {
             fragment if fragment.replicas.contains(&site) => AllocationStatus::Serving,

@@ -92,8 +92,8 @@ pub(super) async fn run(replicator: Weak<Replicator>, node: NodeId, link: Arc<Li
 }
 
 impl Replicator {
-    /// Returns the progress of each local replica and potential stand-in. Leftovers of a replica that has moved away
-    /// are not reported.
+    /// Returns the progress of each local replica and potential stand-in. Data left behind by a replica that has moved
+    /// to another site is not reported.
     fn progress_reports(&self, layout: &Layout) -> impl Iterator<Item = (LeaderlessReplicaId, ReplicaProgress)> {
         layout.locals.keys().filter_map(|id| {
             let (placed, local) = layout.local(*id).ok()?;

@@ -61,7 +61,7 @@ pub(super) async fn run(
         drop(replicator);
         sleep(BATCH_DELAY / 5).await;
         tokio::select! {
-            // Other local sites replicate from the one that has changed.
+            // Other local sites replicate from the site that has changed.
             _ = changed.changed() => sleep(BATCH_DELAY).await,
             _ = remote_changed.changed() => {}
             () = sleep(CHECK_INTERVAL) => {}
@@ -194,7 +194,8 @@ impl Replicator {
         }
         let (replica, others) =
             (fragment_info.replica(local.site), self.other_replicas(layout, fragment_info, local.site));
-        // Only the log shows that a replica has lost commits once it has written again, so check before trimming it.
+        // After a replica that lost commits has written again, only its log reveals the loss. So check for that before
+        // trimming the log.
         for other in &others {
             if let Some(remote) = other.complete_state()
                 && fragment_info.place(local.site) == AllocationStatus::Serving

@@ -9,7 +9,10 @@
 //! | `rpc` | handles requests from other nodes |
 //! | `report` | data for the system views |
 //! | `recovery` | rebuilds replicas that have lost data |
-//! | `requests` | passes request IDs on during splits and merges |
+//! | `requests` | copies request IDs to the target fragments of splits and merges |
+//!
+//! A *stand-in* is a site that stores a fragment's writes for an unavailable replica under a sloppy quorum (hinted
+//! handoff).
 //!
 //! Invariant: the replicator is independent of terms. It uses the newest catalog that it has received, and works with
 //! whichever nodes are reachable.

@@ -112,8 +112,8 @@ impl Replicator {
         }
     }
 
-    /// Makes a replica catch up with a read quorum and with `seen`, the session's clock. Returns `None` if nothing was
-    /// required.
+    /// Makes a replica catch up with a read quorum and with `session_clock`. Returns `None` if there was no clock to
+    /// catch up to.
     ///
     /// # Errors
     /// `SiteUnavailable` if there is no read quorum or the replica cannot catch up.
@@ -168,7 +168,7 @@ impl Replicator {
         let copies = fragment_info.fragment().replicas.iter().filter(|site| **site != origin);
         let copies: Vec<_> = copies.map(|site| (*site, self.is_usable(layout, (fragment_info.id(), *site)))).collect();
         let is_spare = |site: &SiteId| {
-            // A site on the same node as a replica would fail together with it, so it is no use as a stand-in.
+            // A site on the same node as a replica would fail together with it, so it is not eligible as a stand-in.
             let shares_node = |replica: SiteId| {
                 replica == *site || (self.peers.is_some() && layout.node_of(replica) == layout.node_of(*site))
             };
@@ -183,7 +183,7 @@ impl Replicator {
         Acks::new(fragment_info.options.write_quorum as usize, origin, &copies, spare)
     }
 
-    /// Waits until a write quorum has the changes of the origin replica up to clock `need`.
+    /// Waits until a write quorum has the changes of the origin replica up to the clock `required`.
     ///
     /// # Errors
     /// `StatementCompletionUnknown` if the quorum is not reached in time.

@@ -1,7 +1,8 @@
-//! Recovery of replicas that have lost data: rebuilds them from good replicas, or accepts the loss if none is left.
+//! Recovery of replicas that have lost data: rebuilds them from valid replicas, or accepts the data loss if none is
+//! left.
 //!
-//! Invariant: a stale replica serves again only once it has everything that the good replicas had when its rebuild
-//! began. It may have acknowledged any of those writes, so read quorums rely on it for them.
+//! Invariant: a stale replica serves again only once it has everything that the valid replicas had when its rebuild
+//! began. It may have acknowledged any of those writes, so read quorums rely on it to have them.
 
 use super::layout::{Layout, LeaderlessFragment, LocalReplica};
 use super::wire::{CatchUp, LeaderlessRequest};
@@ -16,7 +17,8 @@ use tokio::time::{Instant, sleep};
 /// Timeout for one replica to collect the rows of the others.
 const SALVAGE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Time to wait for the other replicas after a salvage. Their rebuild continues in the background.
+/// Time to wait for the other replicas to be rebuilt after data loss is accepted. After that, their rebuild continues
+/// in the background.
 const REBUILD_WAIT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -35,10 +37,10 @@ impl Replicator {
     }
 
     /// If every replica of a fragment is stale, makes them serve again with the union of their rows and returns true.
-    /// Returns false and changes nothing if a good replica exists.
+    /// Returns false and changes nothing if a valid replica exists.
     ///
     /// # Errors
-    /// `SiteUnavailable` if a replica cannot be reached, since it might be good.
+    /// `SiteUnavailable` if a replica cannot be reached, since it might be valid.
     pub async fn accept_loss(&self, fragment: FragmentId) -> Result<bool> {
         let layout = self.layout.load_full();
         let Some(fragment_info) = layout.fragments.get(&fragment) else { return Ok(false) };
@@ -85,8 +87,8 @@ impl Replicator {
         Ok(true)
     }
 
-    /// Merges the rows of the other stale replicas into a local one, which then becomes good in a single commit. The
-    /// others are rebuilt from it as usual, so none is cleared before its rows are safe.
+    /// Merges the rows of the other stale replicas into a local one, which then becomes valid in a single commit. The
+    /// others are rebuilt from it as usual, so none is cleared before its rows have been copied.
     pub(super) async fn salvage(
         &self,
         replica: LeaderlessReplicaId,
@@ -100,11 +102,13 @@ impl Replicator {
             return Ok(());
         }
         for (site, remote) in stale {
-            // Skip a replica below the floor. It has nothing new, and it has rows whose tombstones were purged here.
+            // Skip a replica that is behind the local garbage collection floor. It has no new writes, and it may have
+            // deleted rows whose tombstones were already purged here.
             if site != local.site && remote.role == ReplicaRole::Void && remote.horizon.covers(&own.floor) {
                 self.pull_stale(&layout, fragment_info, local, site).await?;
             }
-            // Replace the progress reported before that replica's restart, which would make this one stale again.
+            // Replace the progress that the other replica reported before its restart, which would make the local
+            // replica stale again.
             self.record_remote_progress(vec![((replica.0, site), remote)]);
         }
         self.store.accept_loss(&fragment_info.replica(local.site)).await?;

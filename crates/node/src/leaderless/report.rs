@@ -77,7 +77,7 @@ impl Replicator {
                 skip += page.len();
                 for lost in page {
                     let known = all.entry((lost.loss.dot, lost.loss.key.clone())).or_insert_with(|| lost.clone());
-                    // The latest record has the value that finally won.
+                    // The latest record has the value that finally won the conflict.
                     let earlier = if lost.noticed > known.noticed { std::mem::replace(known, lost) } else { lost };
                     known.loss.join(earlier.loss);
                 }

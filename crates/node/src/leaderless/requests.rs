@@ -1,9 +1,11 @@
-//! Passes request IDs on to the fragments that a split or merge creates.
+//! Copies request IDs to the fragments that a split or merge creates.
 //!
 //! A request's record does not identify its rows, so every target fragment gets all IDs of the source fragments. The
-//! IDs are written before the switch and outside its transaction. If the switch fails, they expire unused.
+//! IDs are written before the cutover to the target fragments, outside its transaction. If the cutover fails, they
+//! expire unused.
 //!
-//! Invariant: when a target fragment serves, each of its replicas rejects every ID that a source fragment rejected.
+//! Invariant: when a target fragment serves, each of its replicas rejects as a duplicate every ID that a source
+//! fragment would have rejected.
 
 use super::wire::LeaderlessRequest;
 use super::{LeaderlessReplicaId, Replicator};
@@ -68,8 +70,8 @@ impl Replicator {
     }
 }
 
-/// Ignores the error from a node of an older release, which cannot send or store request IDs. That must not prevent
-/// splits during an upgrade.
+/// Ignores the error from a node of an older release, which cannot send or store request IDs. Such a node must not
+/// prevent splits during an upgrade.
 fn unless_old_release<T: Default>(table: &Table, outcome: Result<T>) -> Result<T> {
     match outcome {
         Err(error) if error.kind() == ErrorKind::NotSupported => {

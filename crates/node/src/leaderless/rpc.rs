@@ -19,7 +19,7 @@ impl RpcHandler for Replicator {
             }
             LeaderlessRequest::GetProgress(replica) => {
                 layout.local(replica)?;
-                // This request follows every commit that another node makes on this replica.
+                // Another node sends this request after every commit that it makes on this replica.
                 self.notify_local_write();
                 encode(&self.fetch_progress(replica).await?)
             }

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Timeout for sending or receiving one piece of a transfer.
+/// Timeout for sending or receiving one chunk of a transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Replicator {
@@ -46,10 +46,11 @@ impl Replicator {
         let at = fragment_info.replica(local.site);
         let mut source = self.open(layout, site, Opening::StaleRows((fragment_info.id(), site))).await?;
         let (mut head, mut piece) = decode::<FirstMessage>(&source.next().await?)?.ok_or_else(interrupted_error)?;
-        // The rows of an unfinished transfer count too.
+        // Use the horizon, so that the rows of an unfinished transfer are included.
         head.standing.clock = head.standing.horizon.clone();
         loop {
-            // A final piece would mark the replica complete before it has the rows of the remaining replicas.
+            // Clear the flag, because a final chunk would mark the replica complete before it has the rows of the
+            // remaining replicas.
             let is_last = std::mem::take(&mut piece.is_last);
             self.store.merge(&at, &TransferRequest::Everything, &head, piece).await?;
             if is_last {
@@ -102,7 +103,8 @@ impl Replicator {
             && head.standing.role != ReplicaRole::StandIn
             && self.store.has_lost(&at, &head.standing.clock)?
         {
-            // A quorum request can start this transfer before the loss is detected. Completing it would hide the loss.
+            // A quorum request can start this transfer before the local replica's data loss is detected. Completing the
+            // transfer would hide the loss.
             return self.mark_void(&at).await;
         }
         loop {
@@ -165,7 +167,7 @@ impl Replicator {
 }
 
 async fn send_pieces(head: TransferHeader, mut pieces: TransferChunks, outgoing: &Outgoing) -> Result<()> {
-    let first = pieces.next().ok_or_else(|| Error::internal("transfer has no pieces"))??;
+    let first = pieces.next().ok_or_else(|| Error::internal("transfer has no chunks"))??;
     send_message(encode(&Some((head, first)))?, outgoing).await?;
     for piece in pieces {
         send_message(encode(&piece?)?, outgoing).await?;
@@ -210,6 +212,6 @@ pub(super) fn incomplete_replica_error(layout: &Layout, fragment_info: &Leaderle
     let (fragment, site) = (&fragment_info.fragment().name, layout.name_of(site));
     unavailable(format!("the replica of fragment \"{fragment}\" on site \"{site}\" is being backfilled"))
         .detail("It is new or has lost data, and serves when it has caught up with the other replicas.")
-        .hint("Start all nodes that hold the fragment. If no good replica is left, see ACCEPT DATA LOSS.")
+        .hint("Start all nodes that hold the fragment. If no valid replica is left, see ACCEPT DATA LOSS.")
         .table(&fragment_info.table.name)
 }

@@ -19,7 +19,7 @@ pub(super) enum LeaderlessRequest {
     GetProgress(LeaderlessReplicaId),
     /// Makes a replica catch up. Response: [`ReplicaProgress`], once it has.
     CatchUp(CatchUp),
-    /// Lists the node's replicas. Response: `Vec<CopyInfo>`.
+    /// Lists the node's replicas. Response: `Vec<LeaderlessReplicaInfo>`.
     ListReplicas,
     /// Requests a page of a table's lost updates on a site, from an offset. Response: `Vec<LostUpdate>`, empty at the
     /// end.

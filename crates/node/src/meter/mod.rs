@@ -144,8 +144,8 @@ impl Meters {
         self.0.rcu(|known| known.iter().map(|(id, meter)| (*id, Meter::new(meter.table))).collect::<BTreeMap<_, _>>());
     }
 
-    /// Returns the readings of the used fragments: with samples for the given tables, or without samples for all
-    /// tables.
+    /// Returns the readings of the fragments that have been accessed: with samples for the given tables, or without
+    /// samples for all tables.
     pub(crate) fn read(&self, tables: Option<&[RelationId]>) -> Vec<LoadReading> {
         let meters = self.0.load();
         let wanted = meters.iter().filter(|(_, meter)| tables.is_none_or(|tables| tables.contains(&meter.table)));

@@ -7,8 +7,8 @@ use crate::rows::{Key, same_values};
 use atoll_model::{Value, hash_values};
 use std::cmp::Reverse;
 
-/// Number of counters. A key with more than the reciprocal of this as its share of operations is guaranteed to have
-/// one.
+/// Number of counters. Any key that accounts for more than `1 / COUNTERS` of the operations is guaranteed to have a
+/// counter.
 const COUNTERS: usize = 64;
 
 /// Number of most frequent keys reported.
@@ -62,7 +62,8 @@ impl HeavyHitters {
         }
     }
 
-    /// Returns the most frequent keys in descending order, with their counts excluding inherited ones.
+    /// Returns the most frequent keys in descending order of frequency. The counts exclude what a key inherited from
+    /// the key that it replaced.
     pub(super) fn heaviest(&self) -> Vec<(Key, u64)> {
         let mut all: Vec<(&Key, u64)> = self.0.iter().map(|c| (&c.key, c.count - c.inherited)).collect();
         all.sort_by_key(|(_, count)| Reverse(*count));

@@ -45,7 +45,7 @@ impl Maintenance for Admin {
     async fn wait_until_marked_stale(&self, site: SiteId) -> Result<()> {
         let definitions = self.node.catalog.current.load_full();
         match self.node.role.follower_term() {
-            // The group has only lost its leader, and elects a new one automatically.
+            // A replica group has only lost its leader, and elects a new one automatically.
             _ if definitions.is_group(site) && !definitions.can_mark_site_stale(site, false) => Ok(()),
             Some(term) => term.call_coordinator(&NodeRequest::MarkStale(site)).await,
             None => replicas::mark_replicas_stale(&self.node, site).await,

@@ -51,7 +51,7 @@ use views::Views;
 /// The node ID of a standalone server.
 const STANDALONE_NODE_ID: NodeId = NodeId(1);
 
-/// One server's part of the database.
+/// The runtime of one server: a standalone server or a node of a cluster.
 pub struct Node {
     context: Arc<NodeContext>,
     /// Set if this node is the cluster's coordinator.
@@ -226,7 +226,8 @@ impl Node {
         }
     }
 
-    /// Returns the state needed to continue in minority mode after leaving a term, or `None` if it is uncertain.
+    /// Returns the state needed to continue in minority mode after leaving a term. Returns `None` if the node cannot be
+    /// sure that its catalog is current.
     pub fn minority_state(&self) -> Option<MinorityState> {
         let row_ids = self.sequences.row_ids(0);
         if let Some(state) = &self.context.role.minority {

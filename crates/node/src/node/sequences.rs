@@ -1,6 +1,6 @@
-//! Sequence values and hidden row ids.
+//! Sequence values and hidden row IDs.
 //!
-//! Invariant: only the cluster's coordinator allocates values of a committed sequence.
+//! Invariant: only the cluster coordinator allocates values of a committed sequence.
 
 use crate::context::NodeContext;
 use crate::term::{NodeRequest, Term};
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 /// Allocates sequence values, locally or at the coordinator.
 pub(super) struct SequenceService {
     pub(super) node: Arc<NodeContext>,
-    /// The next hidden row id.
+    /// The next hidden row ID.
     pub(super) row_ids: AtomicI64,
 }
 

@@ -1,4 +1,4 @@
-//! The data behind the system views. Nodes that do not respond are left out.
+//! The data behind the system views. Nodes that do not respond are omitted.
 
 use crate::context::NodeContext;
 use crate::groups;

@@ -1,8 +1,8 @@
 //! The guard of one external database site. It checks and renews the site's ownership marker, and decides whether the
 //! site may be used.
 //!
-//! Invariants: one check runs at a time, and a check can be cancelled at any point. A guard that has seen another
-//! running owner stays closed.
+//! Invariants: one check runs at a time, and a check can be cancelled at any point. Once a guard has detected another
+//! running owner, it rejects all further use of the site.
 
 use super::GuardContext;
 use super::mark::{Comparison, MarkerRecord, OwnershipMarker};
@@ -40,7 +40,7 @@ const MAX_CHECK_ATTEMPTS: usize = 3;
 pub(super) enum Status {
     /// The site may be used.
     Open,
-    /// No check has finished yet, or the guard is waiting to see whether the previous owner still runs.
+    /// No check has finished yet, or the guard is waiting to determine whether the previous owner is still running.
     Pending,
     /// The check failed, usually because the site is down.
     Failed(Error),
@@ -48,7 +48,7 @@ pub(super) enum Status {
     Unresolved(Error),
     /// The site was emptied or restored, and the catalog does not record that yet.
     Lost,
-    /// The site is newer than the data directory, whose replicas are not marked stale yet.
+    /// The site is newer than the data directory, and the directory's replicas are not marked stale yet.
     Newer,
     /// Another server uses the site.
     Refused,
@@ -106,7 +106,7 @@ pub(super) struct OwnershipGuard {
     state: tokio::sync::Mutex<CheckState>,
     /// True if the site needs a marker. A site that is only read does not.
     needs_mark: AtomicBool,
-    /// The value of `needs_mark` that the last check used. While the two differ, users of the site wait for a check.
+    /// The value of `needs_marker` that the last check used. While the two differ, users of the site wait for a check.
     checked_needs_mark: AtomicBool,
     is_retired: AtomicBool,
 }
@@ -377,7 +377,7 @@ impl OwnershipGuard {
 fn observe(observation: &mut Option<Observation>, found: Option<OwnershipMarker>) -> Option<Status> {
     let count = found.map_or(0, |mark| mark.count);
     let seen = observation.get_or_insert_with(|| Observation { count, since: Instant::now(), has_advanced: false });
-    // A single step can be the last write of an owner that has died since.
+    // A single increment can be the last write of an owner that has since died.
     if count > seen.count && seen.has_advanced {
         return Some(Status::Refused);
     }

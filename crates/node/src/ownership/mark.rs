@@ -43,19 +43,19 @@ pub(super) struct MarkerRecord {
 pub(super) enum Comparison {
     /// The site holds a marker that the directory has recorded.
     Current,
-    /// The site was used by an incarnation unknown to the directory, so the directory is a copy or a backup.
+    /// The site was used by an incarnation that the directory has no record of, so the directory is a copy or a backup.
     Ahead,
     /// The site's marker is missing or outdated, so the site was emptied or restored.
     Behind,
 }
 
 impl MarkerRecord {
-    /// Returns the record of a site that is known to hold `mark`.
+    /// Returns the record of a site that is confirmed to hold `marker`.
     pub(super) fn confirming(mark: OwnershipMarker) -> MarkerRecord {
         MarkerRecord { confirmed: Some(mark), pending: vec![] }
     }
 
-    /// Returns the record to store before `next` replaces `found` on the site.
+    /// Returns the record to store before `next` replaces `site_marker` on the site.
     pub(super) fn announcing(&self, found: Option<OwnershipMarker>, next: OwnershipMarker) -> MarkerRecord {
         // An earlier attempt can still succeed as long as the site holds the marker that it expects.
         let mut pending = if found == self.confirmed { self.pending.clone() } else { vec![] };
@@ -94,7 +94,7 @@ impl MarkerRecord {
         }
     }
 
-    /// Returns the marker with which `holder` replaces `found`.
+    /// Returns the marker with which `holder` replaces `site_marker`.
     pub(super) fn next(
         &self,
         found: Option<OwnershipMarker>,

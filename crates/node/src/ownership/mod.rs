@@ -1,11 +1,11 @@
 //! Ownership of PostgreSQL and MySQL sites. Detects a copied data directory, and a site that was emptied or restored.
 //!
 //! The standalone server or the cluster coordinator stores an ownership marker on each site, and advances it every few
-//! seconds by compare-and-swap. The data directory records the expected marker. `mark` compares the two, `guard` acts
+//! seconds by compare-and-swap. The data directory records the expected marker. `marker` compares the two, `guard` acts
 //! on the result, and `site` wraps a site with its guard. The other nodes of a cluster only compare.
 //!
 //! Invariant: a server does not use a site whose marker is renewed by another running server. A site whose marker has
-//! gone back is not used until the catalog records the data loss.
+//! reverted to an older value is not used until the catalog records the data loss.
 
 mod guard;
 mod mark;
@@ -36,7 +36,7 @@ const DIRECTORY_KEY: &[u8] = b"directory";
 /// Time that a clean shutdown waits for the sites to store their final markers.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Updates the catalog and the replicas when a monitor finds that a site and the data directory disagree.
+/// A handler that updates the catalog and the replicas when a site's marker does not match the data directory.
 #[dyn_async]
 pub(crate) trait DataLossHandler: Send + Sync {
     /// Returns true while the node is running and the site is in its catalog.
@@ -110,7 +110,8 @@ impl Ownership {
     /// Enables the ownership checks. Must be called before any external database is opened. `nodes` is the size of the
     /// cluster.
     ///
-    /// Returns true if a standalone server last ran in another directory, or before the machine was restarted.
+    /// Returns true if this is a standalone server that last ran in another directory, or before the machine was
+    /// restarted.
     pub(crate) async fn start(
         &self,
         directory: u64,
@@ -193,7 +194,7 @@ impl Ownership {
         }
     }
 
-    /// Returns true if the prepared transactions on a site are newer than the decision log.
+    /// Returns true if a site has prepared transactions that are newer than the decision log.
     pub(crate) fn is_unresolved(&self, participant: ParticipantId) -> bool {
         self.guard_of(participant).is_some_and(|guard| matches!(guard.status(), Status::Unresolved(_)))
     }
@@ -204,8 +205,8 @@ impl Ownership {
         guard.verify(&*guard.probe, Purpose::Confirm).await
     }
 
-    /// Waits for a limited time until each site is taken over, rejected or found to be down. Only a relocated directory
-    /// must wait for a previous owner to expire.
+    /// Waits for a limited time until each site is taken over, rejected or found to be down. Only a server whose
+    /// directory was relocated must wait for the previous owner's marker to expire.
     pub(crate) async fn await_takeover(&self, is_relocated: bool) {
         let guards = self.all();
         let checks = join_all(guards.iter().map(|guard| guard.admit(&*guard.probe)));
@@ -214,7 +215,8 @@ impl Ownership {
         let _ = tokio::time::timeout(limit, checks).await;
     }
 
-    /// Writes the final markers, so that the directory can start elsewhere without a delay.
+    /// Writes the final markers, so that a server can start from this directory at another location without a takeover
+    /// delay.
     pub(crate) async fn release(&self) {
         let guards = self.all();
         guards.iter().for_each(|guard| guard.retire());
@@ -224,7 +226,7 @@ impl Ownership {
         let _ = tokio::time::timeout(RELEASE_TIMEOUT, writes).await;
     }
 
-    /// Updates the guards with what a new catalog stores on their sites.
+    /// Updates each guard with whether its site has replicas and needs a marker under a new catalog.
     pub(crate) fn apply_catalog(&self, catalog: &Catalog) {
         let guards = self.all();
         if guards.is_empty() {
@@ -291,7 +293,8 @@ async fn record_loss(handler: &dyn DataLossHandler, guard: &OwnershipGuard) -> R
     Ok(())
 }
 
-/// Rebuilds the embedded replicas that a restored directory shares with a newer site, and then opens the site.
+/// Rebuilds the embedded replicas of fragments that also have a replica on a site that is newer than the restored data
+/// directory. Then makes the site usable.
 async fn take_over(handler: &dyn DataLossHandler, guard: &OwnershipGuard) -> Result<()> {
     handler.site_is_newer(guard.definition.id).await?;
     guard.check(&*guard.probe, Purpose::TakeOver).await;

@@ -1,7 +1,7 @@
 //! An external database site wrapped with its [`OwnershipGuard`].
 //!
-//! Invariant: rows are read or written only while the guard is open. Any operation that can destroy another server's
-//! work (recovery, purging, terminating connections) is preceded by a new check.
+//! Invariant: rows are read or written only while the guard allows the site to be used. Any operation that can destroy
+//! another server's work (recovery, purging, terminating connections) is preceded by a new check.
 
 use super::guard::{OwnershipGuard, Purpose, Status};
 use atoll_macros::dyn_async;
@@ -107,7 +107,8 @@ impl Site for GuardedSite {
         }
     }
 
-    /// Needs no check, because the name belongs to a transaction of this incarnation or comes from a checked list.
+    /// Resolves a prepared branch without an ownership check, because the name belongs to a transaction of this
+    /// incarnation or comes from a checked list.
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
         self.site.finish(name, commit).await
     }

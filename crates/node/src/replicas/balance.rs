@@ -87,7 +87,8 @@ pub(crate) fn not_clustered_error() -> Error {
         .hint("Start the first node of a cluster with --node-id, and further nodes with --join.")
 }
 
-/// Returns true if the node to be drained is down or has left, which is allowed only if `remove` is true.
+/// Returns true if the node to be drained is down or has left. That is allowed only if `remove` is true, and is an
+/// error otherwise.
 fn is_lost(nodes: &[NodeInfo], leaving: NodeId, remove: bool) -> Result<bool> {
     let Some(info) = nodes.iter().find(|info| info.node == leaving) else {
         return Err(Error::new(ErrorKind::UndefinedObject, format!("node {leaving} does not exist"))
@@ -149,7 +150,7 @@ async fn run(manager: &ReplicaManager, order: RebalanceRequest, lost: Option<Nod
         let unit = &units[unit];
         let target = sites_at(&catalog, to).next().ok_or_else(|| no_site_error(to))?;
         tracing::info!(fragment = unit.fragment, %from, %to, "moving a fragment to another node");
-        // Only a leaderless table's move waits for the replica that it replaces.
+        // Only the move of a leaderless table needs the replica that it replaces to be available.
         let is_leaderless = catalog.fragment_named(Some(&unit.table), &unit.fragment)?.0.leaderless().is_some();
         let needs_source = is_leaderless && order.leaving.is_some() && lost.is_none();
         let order = MoveRequest {
@@ -162,7 +163,8 @@ async fn run(manager: &ReplicaManager, order: RebalanceRequest, lost: Option<Nod
         tokio::select! {
             biased;
             moved = move_fragment(manager, order) => moved?,
-            // The node may hold writes that no other node has, so abandoning it requires another statement.
+            // The node may hold writes that no other node has, so the operator must run another statement to remove it
+            // anyway.
             down = wait_until_down(&manager.node, from), if needs_source => {
                 if let Err(error) = cancel_move(&manager.node, &unit.table, &unit.fragment).await {
                     tracing::warn!(fragment = unit.fragment, %error, "could not cancel a move from a lost node");

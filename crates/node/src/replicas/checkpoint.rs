@@ -3,9 +3,10 @@
 //!
 //! Invariants:
 //!
-//! - All keys up to `after` have been copied (in the copy pass) or verified (in the verify pass).
+//! - All keys up to `last_key` have been copied (in the copy pass) or verified (in the verify pass).
 //! - The stored checkpoint is never ahead of the data. It may lag, in which case some rows are compared again.
-//! - A checkpoint belongs to one backfill attempt, identified by `since`, the catalog version at which it started.
+//! - A checkpoint belongs to one backfill attempt, identified by `start_version`, the catalog version at which it
+//!   started.
 
 use crate::rows::Key;
 use atoll_model::CatalogVersion;
@@ -25,7 +26,7 @@ const MAX_CHUNK_ROWS: usize = 16 << 10;
 /// time for which it can block writers.
 const TARGET_CHUNK_DURATION: Duration = Duration::from_millis(40);
 
-/// A single-row chunk that takes longer than this has waited for a lock.
+/// Upper bound on the measured fixed cost of a chunk. A single-row chunk that takes longer has waited for a lock.
 const MAX_OVERHEAD: Duration = Duration::from_secs(1);
 
 /// The phase of a backfill.
@@ -107,12 +108,12 @@ impl BatchSizer {
     }
 
     /// Returns true if the next chunk may wait for a row lock. Only a single-row chunk may, because it holds no other
-    /// row at that site and so cannot deadlock there.
+    /// row lock at that site and so cannot deadlock there.
     pub(crate) fn may_wait_for_lock(self) -> bool {
         self.rows == 1
     }
 
-    /// Adjusts the size after a chunk that completed in `took`.
+    /// Adjusts the size after a chunk that completed in `elapsed`.
     pub(crate) fn record_duration(&mut self, took: Duration) {
         if self.rows == 1 {
             self.overhead = took.min(MAX_OVERHEAD);
@@ -126,7 +127,7 @@ impl BatchSizer {
         }
     }
 
-    /// Shrinks the next chunk to one row, because another transaction has locked that row.
+    /// Shrinks the next chunk to one row, because another transaction has locked its first row.
     pub(crate) fn shrink_to_one(&mut self) {
         self.rows = 1;
     }

@@ -84,7 +84,7 @@ async fn process_chunk(
     if chunk.differing.is_empty() {
         return Ok(ChunkOutcome::Done(ChunkProgress { end: chunk.end, rows: chunk.rows, written: 0 }));
     }
-    // A difference between the runs may be caused by a partially applied commit.
+    // The two reads may differ only because a commit is partially applied.
     txn.backfill().wait_for_partial_commits(&target_replica).await?;
     let wanted = lock_serving(&*source_branch, &source, &mut chunk, sizer).await?;
     if wanted.is_empty() {
@@ -93,14 +93,15 @@ async fn process_chunk(
     let found = txn.backfill().lock_backfill_rows(&target_replica, &*target_branch, &chunk.differing).await?;
     let keyed = chunk.differing.iter().zip(found.into_iter().zip(wanted));
     let changes: Vec<(&Key, RowChange)> =
-        keyed.filter_map(|(key, (current, wanted))| Some((key, row_change(current, wanted)?))).collect();
+        keyed.filter_map(|(key, (current, desired))| Some((key, row_change(current, desired)?))).collect();
     check_still_absent(txn, &*source_branch, (&source, &target_replica), &changes).await?;
     if checkpoint.pass != Pass::Copy
         && let Some((key, change)) = changes.first()
     {
         return Ok(ChunkOutcome::Differs(mismatch_error(&table, at, key, change)));
     }
-    // A source that was restored since its last check must not overwrite newer rows.
+    // Check that the source was not restored from a backup since its last ownership check, because its rows must not
+    // overwrite newer ones.
     node.sites.ownership.verify(source.site).await?;
     let written = changes.len() as u64;
     let changes = changes.into_iter().map(|(_, change)| change).collect();

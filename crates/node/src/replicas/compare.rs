@@ -1,9 +1,8 @@
-//! Computes the changes that make one replica of a fragment equal to another. Performs no I/O, so that it is easy to
-//! test.
+//! Computes the changes that make one replica of a fragment equal to another. Performs no I/O.
 //!
-//! A fragment is processed in *chunks* in key order. A run of rows is read from each replica, each at its site's
-//! current snapshot. [`compare`] truncates the runs to the range that both cover and returns the keys at which they
-//! differ. The caller locks those keys on the serving replica and recomputes each change from the current rows
+//! A fragment is processed in *chunks* in key order. A *run* of consecutive rows is read from each replica, each at its
+//! site's current snapshot. [`compare`] truncates the runs to the range that both cover and returns the keys at which
+//! they differ. The caller locks those keys on the serving replica and recomputes each change from the current rows
 //! ([`row_change`]).
 //!
 //! Keys with equal rows need no lock, because every transaction since the start of the backfill writes a row to both

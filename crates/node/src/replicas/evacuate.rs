@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 /// How often the progress of a replacement is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a replacement may be unable to progress before the statement fails.
+/// Maximum time that a replacement may stall before the statement fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Checks that every group with a member on `leaving` has a spare node for it.
@@ -30,7 +30,8 @@ pub(super) fn check_spare_nodes(node: &Arc<NodeContext>, leaving: NodeId) -> Res
     catalog.groups().try_for_each(|group| replacement(&catalog, group, &alive, leaving).map(drop))
 }
 
-/// Moves the members on `leaving` to other nodes, one group at a time, and waits until they have left.
+/// Replaces the members on `leaving` with sites on other nodes, one group at a time, and waits until the old members
+/// have left.
 ///
 /// # Errors
 /// `NotInPrerequisiteState` if there is no spare node or a group has no quorum, or any error from changing the catalog.
@@ -91,7 +92,8 @@ fn no_spare_node(group: &Site, leaving: NodeId) -> Error {
         ))
 }
 
-/// Waits until the group no longer needs the sites of `leaving`, and has emptied them if they are reachable.
+/// Waits until the group no longer needs the sites of `leaving`, and has removed its data from them if they are
+/// reachable.
 async fn wait_until_left(node: &Arc<NodeContext>, group: &Site, leaving: NodeId) -> Result<()> {
     let mut progressed = Instant::now();
     loop {

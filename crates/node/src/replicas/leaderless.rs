@@ -32,7 +32,7 @@ pub(super) async fn rebuild_replica(
     let fragment = &table.fragments[at];
     let replicator = node.replicator.as_ref().ok_or_else(|| Error::internal("leaderless table has no replicator"))?;
     table.check_may_rebuild(fragment, site, &node.catalog.current.load().site_name(site))?;
-    // Writers wait until the other replicas have every write of this one.
+    // Block writers until the other replicas have every write of this replica.
     let txn = Txn::begin(node, maintenance_options());
     txn.replica_sync().converge_replicas(table, Some(&fragment.name)).await?;
     replicator.invalidate((fragment.id, site)).await?;

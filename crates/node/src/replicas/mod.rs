@@ -2,10 +2,10 @@
 //! down.
 //!
 //! The catalog lists these replicas (`Fragment::joining`, `Fragment::behind`), and every writer also writes to the
-//! joining ones (`transaction/joining.rs`). This module supplies the rows that existed before. One task per replica
+//! joining ones (`transaction/write/backfill.rs`). This module supplies the rows that existed before. One task per replica
 //! scans the fragment in chunks, with one transaction per chunk ([`chunk`]). The task copies, verifies, and then
-//! promotes the replica in the catalog ([`backfill`]). [`compare`] and [`checkpoint`] contain the logic that needs no I/O.
-//! [`stale`] marks replicas stale when their site is down, and starts their catch-up when it returns.
+//! promotes the replica in the catalog ([`backfill`]). [`compare`] and [`checkpoint`] contain the logic that needs no
+//! I/O. [`stale`] marks replicas stale when their site is down, and starts their catch-up when it returns.
 //!
 //! Invariants:
 //!
@@ -109,7 +109,7 @@ impl DataLossHandler for ReplicaManager {
 
     async fn site_lost_data(&self, site: SiteId, probe: &dyn Site) -> Result<()> {
         report_lost_site(&self.node, site).await?;
-        // The order matters: an empty table must never stand in for a serving replica.
+        // The order matters: an empty table must never be created while the catalog lists the replica as serving.
         recreate::create_missing_tables(&self.node.catalog.current.load_full(), probe).await
     }
 

@@ -96,7 +96,7 @@ fn stale_replica(txn: &Txn, target: BackfillTarget) -> Result<Option<(Replica, R
 }
 
 async fn create(site: &dyn Site, replica: &Replica) -> Result<()> {
-    // Also clears what a MySQL site has recorded about the old table's indexes.
+    // The purge also clears what a MySQL site has recorded about the old table's indexes.
     site.purge(replica.fragment).await?;
     let branch = site.begin(maintenance_options()).await?;
     branch.define(replica, None).await?;

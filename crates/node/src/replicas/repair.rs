@@ -31,7 +31,12 @@ pub(crate) async fn report_lost_site(node: &Arc<NodeContext>, site: SiteId) -> R
         tracing::warn!(site = name, "a site has lost data; its replicas are rebuilt from the others");
     } else {
         let hint = "atoll.replicas lists them. ACCEPT DATA LOSS puts them back into service.";
-        tracing::error!(site = name, fragments = lost, hint, "a site has lost the only good replica of fragments");
+        tracing::error!(
+            site = name,
+            fragments = lost,
+            hint,
+            "a site has lost the only up-to-date replica of some fragments"
+        );
     }
     Ok(())
 }
@@ -203,7 +208,8 @@ async fn fullest_replica(
     let [(total, rows, site), ref tied @ ..] = counts[..] else {
         return Err(Error::internal("fragment has no replicas"));
     };
-    // Either may be the newer one: a backup can be older or newer than the writes that a replica has missed.
+    // If replicas with equal row counts differ, either may be the newer one, because a backup can be older or newer
+    // than the writes that a replica has missed.
     for (.., other) in tied.iter().filter(|_| total > 0) {
         if !have_same_rows(node, catalog, table, position, [site, *other]).await.unwrap_or(false) {
             let (name, site, other) = (&fragment.name, catalog.site_name(site), catalog.site_name(*other));

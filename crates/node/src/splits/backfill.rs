@@ -135,7 +135,7 @@ impl RepartitionTask {
             .is_some_and(|now| now.splitting.generation > self.root.splitting.generation)
         {
             let targets: Vec<&str> = self.root.target_fragments().iter().map(|target| target.name.as_str()).collect();
-            tracing::info!(table, heirs = targets.join(", "), "new fragments are now serving");
+            tracing::info!(table, targets = targets.join(", "), "new fragments are now serving");
             splits.record_outcome(self.attempt, "done", None);
         } else if splits.abort_error(self.attempt).is_none() {
             splits.record_outcome(self.attempt, "cancelled", None);
@@ -159,7 +159,8 @@ impl RepartitionTask {
         }
     }
 
-    /// Returns true if the targets make writers of a source depend on an additional site.
+    /// Returns true if a target is stored on a site that some source does not use, so that writers depend on an
+    /// additional site.
     fn has_targets_on_other_sites(&self) -> bool {
         let is_at_all = |site: &SiteId| {
             self.root.source_positions().iter().all(|at| self.root.fragments[*at].replicas.contains(site))

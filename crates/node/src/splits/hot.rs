@@ -71,7 +71,7 @@ pub(super) async fn split_now(manager: &SplitManager, table: Option<&str>) -> Re
                 .collect()
         }
     };
-    // Sample all tables before splitting any, so that they are judged at the same time.
+    // Sample all tables before splitting any, so that their loads are measured at the same time.
     let co_located: Vec<_> = roots.iter().map(|root| catalog.co_located_tables(root.id)).collect();
     let loads = join_all(co_located.iter().map(|tables| load::co_located_loads(&manager.node, tables))).await;
     let mut found = vec![];
@@ -91,8 +91,8 @@ pub(super) async fn split_now(manager: &SplitManager, table: Option<&str>) -> Re
     Ok(found)
 }
 
-/// Returns the recent rates and the minimum for being hot. For a table that is idle now, uses the total operation
-/// counts instead.
+/// Returns the recent operation rates, and the minimum value at which a fragment is hot. For a table that is currently
+/// idle, uses the total operation counts instead.
 fn weights(loads: &[Load]) -> (Vec<f64>, f64) {
     if loads.iter().any(|load| load.per_second >= MIN_HOT_RATE) {
         (loads.iter().map(|load| load.per_second).collect(), MIN_HOT_RATE)

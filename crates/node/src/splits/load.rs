@@ -1,6 +1,6 @@
 //! The load on a fragment across all nodes, and analysis of its key distribution.
 //!
-//! Invariant: load figures are advisory. Unresponsive nodes are omitted, and correctness never depends on them.
+//! Invariant: load measurements are advisory. Unresponsive nodes are omitted, and correctness never depends on them.
 
 use crate::context::NodeContext;
 use crate::meter::{LoadReading, TOP_KEYS};
@@ -17,7 +17,7 @@ const MIN_SAMPLE_SIZE: usize = 16;
 /// Share of the load above which a single key is dominant.
 const DOMINANT_SHARE: f64 = 0.75;
 
-/// Share of ascending steps in a sample above which the load is considered to move along the key.
+/// Share of ascending steps in a sample above which the keys are considered to be accessed in ascending order.
 const ASCENDING_SHARE: f64 = 0.9;
 
 /// The load on a fragment, or on a set of co-located fragments.

@@ -1,14 +1,23 @@
-//! Fragments that are split, merged and salted while their tables are used, by order or by their load.
+//! Online repartitioning: splits, merges and salts fragments while their tables are in use, on request or based on
+//! load.
 //!
-//! The catalog says which *heirs* are to take the place of which *sources* (`Table::splitting`); all writers write the
-//! heirs as well (`transaction/heirs.rs`). [`orders`] begins such a succession; at the node that leads, a task for each
-//! brings the heirs the rows that were there before, and switches ([`backfill`]). Every node counts what its transactions
-//! ask of each fragment ([`meter`]); [`load`] adds that up, [`policy`] says what follows from it, without I/O, and
-//! [`hot`] does that.
+//! The catalog records which *target fragments* will replace which *source fragments* (`Table::splitting`). Every
+//! writer also writes to the targets (`transaction/write/repartition.rs`).
 //!
-//! Invariants: whatever is begun is in the catalog, so it goes on after a crash; heirs that writers have kept up serve
-//! only after their digests were seen to add up to those of the sources; what cannot be brought to an end is given up,
-//! and leaves the table as it was.
+//! - [`orders`] starts a repartition.
+//! - [`backfill`] runs one task per repartition on the cluster coordinator. The task copies the existing rows to the
+//!   targets, and then switches to them.
+//! - [`meter`] counts, on every node, the operations of its transactions on each fragment.
+//! - [`load`] sums those counts over all nodes.
+//! - [`policy`] decides which fragments to split or merge, without I/O.
+//! - [`hot`] executes those decisions.
+//!
+//! Invariants:
+//!
+//! - Every started repartition is recorded in the catalog, so it resumes after a crash.
+//! - Targets that are filled while writes continue serve only after the sum of their digests has matched that of the
+//!   sources.
+//! - A repartition that cannot be completed is aborted, and leaves the table unchanged.
 
 mod backfill;
 mod hot;

@@ -1,7 +1,7 @@
 //! Starts a repartition and waits for it to finish.
 //!
 //! Invariant: if writers cannot keep the target fragments up to date, no catalog that lists them as targets is ever
-//! committed. A single transaction then starts, fills and switches.
+//! committed. In that case, a single transaction starts the repartition, fills the targets and switches to them.
 
 use super::{RepartitionId, SplitManager, load};
 use crate::context::NodeContext;
@@ -41,7 +41,7 @@ pub(super) async fn reshape(manager: &SplitManager, table: &str, reshape: Repart
     wait_for(manager, &begin(&manager.node, table, reshape, false).await?).await
 }
 
-/// Starts a repartition. One that runs entirely under table locks has also finished on return.
+/// Starts a repartition. A repartition that runs entirely under table locks has already finished when this returns.
 pub(super) async fn begin(
     node: &Arc<NodeContext>,
     table: &str,

@@ -28,7 +28,7 @@ const COLD_FRACTION: f64 = 0.25;
 const SPLIT_DELAY: Duration = Duration::from_secs(3);
 const MERGE_DELAY: Duration = Duration::from_secs(120);
 
-/// Quiet period after a repartition, until the load on the new fragments is known.
+/// Delay after a repartition, so that the load on the new fragments can be measured before the next decision.
 const COOLDOWN: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(15);
 

@@ -1,5 +1,5 @@
-//! A member's end of the stream to the coordinator. It enters the term, sends heartbeats, and receives view changes and
-//! lock grants.
+//! A member's end of the stream to the coordinator. The member joins the term, sends heartbeats, and receives view
+//! changes and lock grants.
 //!
 //! Invariant: this node's membership ends when the stream closes or the lease expires.
 
@@ -17,7 +17,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
 
 impl Term {
-    /// Enters a term that another node coordinates. Returns when all members have acknowledged this node.
+    /// Joins a term that another node coordinates. Returns when all members have acknowledged this node.
     ///
     /// # Errors
     /// A transport error, or the coordinator's reason for not admitting this node.
@@ -96,7 +96,7 @@ impl Term {
     /// Installs a new view. Departed members are fenced at the local sites, and reads wait for their partially applied
     /// commits.
     ///
-    /// This also fences incarnations that left before this node entered, because incarnations enter a term in numeric
+    /// This also fences incarnations that left before this node joined, because incarnations join a term in numeric
     /// order.
     async fn install_view(&self, view: Vec<Incarnation>) -> Result<()> {
         let last = {

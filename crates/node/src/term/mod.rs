@@ -6,18 +6,18 @@
 //!
 //! | state | mechanism |
 //! |---|---|
-//! | membership | the coordinator maintains the view (`cluster_coordinator`, [`atoll_protocol::view`]) |
+//! | membership | the coordinator maintains the *view*, the list of current members (`cluster_coordinator`, [`atoll_protocol::view`]) |
 //! | table locks and the catalog lock | each node caches them until another node requests them (`locks`, [`atoll_protocol::locks`]) |
 //! | the current catalog | the node that changed it notifies all others, and releases its locks once they acknowledge |
-//! | reads across participants | each node reports whether its own commits were partially applied meanwhile (`coordinator/reads.rs`) |
+//! | reads across participants | each node reports whether its own commits were partially applied during the read (`coordinator/reads.rs`) |
 //! | acknowledged but unapplied commits | all nodes are notified before the client ([`Term::unapplied_version`]) |
 //! | sequence positions, backfills, dropped fragments | managed by the coordinator, to which other nodes send requests |
 //!
 //! A failed node is fenced at the sites and in the replicated metadata, and the coordinator recovers its unfinished
 //! transactions. If the coordinator fails, a new term starts, much like a restart.
 //!
-//! Invariant: a node acts only while its lease is valid ([`Term::check`]), and its locks are not reassigned before the
-//! lease has expired.
+//! Invariant: a node serves requests only while its lease is valid ([`Term::check`]), and its locks are not reassigned
+//! before the lease has expired.
 
 mod locks;
 mod member;
@@ -56,7 +56,7 @@ const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before retrying a request to an unresponsive node.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Communication between the nodes of a term, and fencing of failed nodes. Implemented by the code that wires up a
+/// Communication between the nodes of a term, and fencing of failed nodes. The server implements it when it wires up a
 /// node.
 #[dyn_async]
 pub trait Links: Send + Sync {
@@ -81,13 +81,15 @@ pub trait Links: Send + Sync {
     /// A transport error.
     async fn open_stream(&self, node: NodeId, opening: Bytes) -> Result<RpcStream>;
 
-    /// Returns the time for which no other node can become the coordinator, if this node is the coordinator.
+    /// Returns the remaining time during which no other node can become the coordinator. Meaningful only on the
+    /// coordinator.
     fn remaining_tenure(&self) -> Duration;
 
-    /// Returns the time for which nodes may still act in earlier terms, if this node is the coordinator.
+    /// Returns the remaining time during which nodes may still be active in earlier terms. Meaningful only on the
+    /// coordinator.
     fn remaining_grace(&self) -> Duration;
 
-    /// Resolves when a later term has started and no node acts in this one any more.
+    /// Resolves when a later term has started and no node is active in this term any more.
     async fn wait_until_superseded(&self);
 
     /// Waits until this node has applied all earlier commits to the replicated metadata.
@@ -111,7 +113,7 @@ pub trait Links: Send + Sync {
     /// `SiteUnavailable`, after which the call can be retried.
     async fn fence(&self, writer: u64) -> Result<()>;
 
-    /// Makes this node's sites reject all incarnations numbered up to `up_to`, except those in `runs`.
+    /// Makes this node's sites reject all incarnations numbered up to `up_to`, except those in `incarnations`.
     ///
     /// # Errors
     /// `CoordinatorChanged` if the term has ended.
@@ -137,7 +139,7 @@ pub(crate) struct Term {
     links: Arc<dyn Links>,
     me: Incarnation,
     began: Instant,
-    /// Expiry of this node's lease, in microseconds since `began`.
+    /// Expiry of this node's lease, in microseconds since `started_at`.
     lease_expiry: AtomicU64,
     view: Mutex<Vec<Incarnation>>,
     locks: ClusterLocks,
@@ -252,7 +254,7 @@ impl Term {
         self.view.lock().iter().copied().filter(|member| *member != self.me).collect()
     }
 
-    /// Returns true if a node has left since `moment`, so that its commits can no longer be checked.
+    /// Returns true if a node has left the term since `instant`, so that its commits can no longer be checked.
     pub(crate) fn has_lost_since(&self, moment: Instant) -> bool {
         self.unapplied.lock().last_failure_at.is_some_and(|last| last >= moment)
     }
@@ -312,7 +314,8 @@ impl Term {
         join_all(self.other_members().into_iter().map(notify)).await;
     }
 
-    /// Makes reads at the given participants, or at all if `None`, consult every node first.
+    /// Records that commits may be unapplied at the given participants, or at all of them if `None`. Reads at those
+    /// participants then consult every node first.
     pub(crate) fn mark_unapplied(&self, participants: Option<&[ParticipantId]>) {
         let mut tracker = self.unapplied.lock();
         tracker.version += 1;

@@ -4,8 +4,8 @@
 //! variants is part of the format.
 //!
 //! Two releases must interoperate during a rolling upgrade, so existing messages never change. New variants are
-//! appended, and [`NodeRequest::since`] gives the version that introduced each. A message carries the oldest version
-//! that understands it, so an older node rejects only the requests that it does not support, and the sender proceeds
+//! appended, and [`NodeRequest::since`] returns the version that introduced each. A message carries the oldest version
+//! that supports it, so an older node rejects only the requests that it does not support, and the sender proceeds
 //! without them.
 //!
 //! Invariant: a message sent in one term is never accepted in another.

@@ -25,7 +25,7 @@ pub(super) struct BranchSet {
     admitted: tokio::sync::Mutex<Option<AdmissionPermit>>,
     /// True if the transaction consists of one read-only statement.
     reads_once: AtomicBool,
-    /// True if the transaction reads at group leaders, whatever its options say.
+    /// True if the transaction reads from group leaders even though its options request follower reads.
     has_left_followers: AtomicBool,
 }
 
@@ -34,7 +34,7 @@ struct State {
     branches: BranchList,
     /// For each savepoint of the transaction, the savepoints of its branches.
     savepoints: Vec<Vec<(ParticipantId, u64)>>,
-    /// A site that failed, and whose failure allows a retry.
+    /// A site that failed in a way that allows the transaction to be retried.
     lost: Option<SiteId>,
     finished: bool,
 }
@@ -268,8 +268,8 @@ impl Branches<'_> {
         }
     }
 
-    /// Passes on a result from a site. If the site is down and its replicas can be marked stale, starts that and
-    /// returns a retryable error.
+    /// Returns `outcome`, the result of a call to `site`. If the site is down and its replicas can be marked stale,
+    /// requests that and returns a retryable error instead.
     pub(super) fn detect_site_failure<T>(&self, site: SiteId, outcome: Result<T>) -> Result<T> {
         let Err(error) = outcome else { return outcome };
         let definitions = self.catalog.definitions();

@@ -15,7 +15,7 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub(super) struct CatalogState {
     pub(super) definitions: Arc<Definitions>,
-    /// Uncommitted catalog changes. Set from the moment the transaction holds the catalog lock.
+    /// Uncommitted catalog changes. Set once the transaction holds the catalog lock.
     pub(super) ddl: Option<CatalogOverlay>,
 }
 

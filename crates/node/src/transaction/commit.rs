@@ -1,9 +1,10 @@
 //! Commits a transaction, with one durable write at a single participant or an atomic commit across several.
 //!
-//! A participant takes part in the decision if the transaction has written there. It also does if the transaction holds
-//! locks there on which writes elsewhere may depend, because those locks must last until the decision. The read set of a
-//! serializable transaction at an embedded site counts as such a lock, which prevents write skew across nodes. Every
-//! other participant has only read. It is released or, if its engine validates reads, votes by committing.
+//! A participant takes part in the commit decision if the transaction has written there. It also does if the
+//! transaction holds locks there on which writes elsewhere may depend, because those locks must last until the
+//! decision. The read set of a serializable transaction at an embedded site counts as such a lock, which prevents write
+//! skew across nodes. At every other participant the transaction has only read. Such a participant is released or, if
+//! its engine validates reads, votes by committing.
 //!
 //! A catalog change is a write at the home participant. For a transaction that also changes tables on other sites, the
 //! new catalog is therefore written together with the commit decision.
@@ -168,8 +169,8 @@ impl Committer<'_> {
     }
 }
 
-/// Commits a transaction with at most one deciding participant. The read-only branches commit first, because they can
-/// still fail serialization checks.
+/// Commits a transaction in which at most one participant takes part in the commit decision. The read-only branches
+/// commit first, because they can still fail serialization checks.
 async fn commit_one_phase(branches: BranchList, decides: impl Fn(&Arc<dyn Branch>) -> bool) -> Result<Timestamp> {
     let mut timestamp = Timestamp(0);
     let (writers, readers): (BranchList, BranchList) = branches.into_iter().partition(|(_, branch)| decides(branch));

@@ -1,8 +1,8 @@
-//! A transaction's access to leaderless tables. It uses one replica of each fragment, which catches up before use. The
-//! other replicas receive the changes after the commit.
+//! A transaction's access to leaderless tables. The transaction uses one replica of each fragment, which catches up
+//! before use. The other replicas receive the changes after the commit.
 //!
-//! Invariant: a replica is read only if it has everything that the session has seen, and everything that a read quorum
-//! had when the statement first accessed it.
+//! Invariant: a replica is read only if it has all writes that the session has observed, and all writes that a read
+//! quorum had when the statement first accessed it.
 
 use super::branches::Branches;
 use super::usage::Usage;
@@ -55,7 +55,7 @@ impl LeaderlessState {
         self.used.values_mut().filter(|used| !used.is_locked).for_each(|used| used.is_current = false);
     }
 
-    /// Returns true, and records a read, unless a replica must catch up first.
+    /// Returns true, and records a read, if no replica needs to catch up first.
     pub(super) fn may_read(&mut self) -> bool {
         self.has_read |= self.pending_catch_up.is_empty();
         self.pending_catch_up.is_empty()
@@ -98,7 +98,8 @@ impl LeaderlessAccess<'_> {
         Some(chosen.site)
     }
 
-    /// Like [`Txn::route`], but restricts a leaderless table to the one replica in use, after it has caught up.
+    /// Returns the fragment's route. For a leaderless table, the route is restricted to the one replica in use, after
+    /// that replica has caught up.
     pub(super) async fn working_route<'a>(&self, table: &'a Table, at: usize) -> Result<Route<'a>> {
         let route = route::of_fragment(table, at)?;
         let Some(site) = self.working_site(table, at) else { return Ok(route) };
@@ -109,8 +110,8 @@ impl LeaderlessAccess<'_> {
         Ok(route.at(site))
     }
 
-    /// Makes the chosen replicas catch up. `reads` is true if the snapshots must show the result. Locking reads see the
-    /// latest rows anyway.
+    /// Makes the chosen replicas catch up. `is_snapshot_read` is true if the snapshots must include the merged changes.
+    /// Locking reads see the latest rows anyway.
     pub(super) async fn catch_up(&self, reads: bool) -> Result<()> {
         if self.leaderless_state.lock().may_read() {
             return Ok(());
@@ -183,7 +184,7 @@ impl LeaderlessAccess<'_> {
         }
         Err(Error::unsupported(format!("table \"{}\" is not leaderless and does not support request IDs", table.name))
             .detail("If the write were retried, it would be applied twice.")
-            .hint("RESET atoll.request_id.")
+            .hint("Run RESET atoll.request_id first.")
             .table(&table.name))
     }
 
@@ -208,7 +209,8 @@ impl LeaderlessAccess<'_> {
         let Some(request) = request else { return branch.apply(&replica, changes).await };
         let outcome = branch.apply_once(&replica, changes, &request).await;
         if outcome.as_ref().is_err_and(|error| error.constraint_name() == Some(REQUEST_CONSTRAINT)) {
-            // The duplicate-request error replaces the lost acknowledgement, so it must give the same quorum guarantee.
+            // The client treats the duplicate-request error as the acknowledgement that it missed, so the error must
+            // give the same quorum guarantee.
             let clock = replicator.fetch_progress(replica_id).await?.clock;
             let achieved = replicator.wait_for_write_quorum(replica_id, clock.clone()).await?;
             if let Some(session) = &self.leaderless_state.lock().session {
@@ -226,8 +228,8 @@ impl LeaderlessAccess<'_> {
         written.try_for_each(|(fragment, used)| self.node.replicator()?.check_write_quorum((*fragment, used.site)))
     }
 
-    /// Advances the session's clock to the last known progress of the replicas used. Called however the transaction
-    /// ends.
+    /// Advances the session's clock to the last known progress of the replicas used. Called on both commit and
+    /// rollback.
     pub(super) fn update_session_clock(&self) {
         let state = self.leaderless_state.lock();
         let (Some(replicator), Some(session)) = (&self.node.replicator, &state.session) else { return };

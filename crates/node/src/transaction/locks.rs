@@ -21,7 +21,7 @@ use std::sync::Arc;
 pub(super) struct LockSet {
     /// Table locks on this node.
     held: Mutex<Vec<TableLockGuard>>,
-    /// The corresponding cluster-wide locks.
+    /// The cluster-wide locks that correspond to the table locks.
     shared: Mutex<Vec<term::ClusterLockGuard>>,
     /// The cluster-wide lock that the transaction is waiting for.
     wants: Mutex<Option<term::ClusterLock>>,
@@ -61,7 +61,7 @@ impl Locker<'_> {
         self.ddl().await.map(|_| ())
     }
 
-    /// Returns the transaction's overlay, creating it if necessary.
+    /// Returns the transaction's catalog overlay. If there is none yet, acquires the catalog lock and creates one.
     pub(super) async fn ddl(&self) -> Result<CatalogOverlay> {
         if let Some(ddl) = self.catalog_state.lock().ddl.clone() {
             return Ok(ddl);
@@ -128,7 +128,8 @@ impl Locker<'_> {
         Ok(())
     }
 
-    /// Awaits `acquire` while the deadlock detector sees the transaction as waiting for a cluster-wide lock.
+    /// Awaits `acquire`, and meanwhile reports the transaction to the deadlock detector as waiting for a cluster-wide
+    /// lock.
     async fn waiting_for<T>(&self, resource: Resource, mode: Mode, acquire: impl Future<Output = T>) -> T {
         /// Clears the awaited lock on drop.
         struct AwaitedLockGuard<'a>(&'a LockSet);

@@ -11,9 +11,12 @@
 //! | schema changes | `schema` |
 //! | commit | `commit` |
 //!
-//! Invariants: a commit is one durable write, including any catalog change: either the write of the only participant
-//! with changes, or the coordinator's decision. The transaction's catalog is never newer than its snapshot, so every
-//! index that it sees has all the entries that the snapshot needs.
+//! Invariants:
+//!
+//! - The commit point is a single durable write, which also covers any catalog change. It is either the one-phase
+//!   commit of the only participant with changes, or the decision record of two-phase commit.
+//! - The transaction's catalog is never newer than its snapshot, so every index that it sees has all the entries that
+//!   the snapshot needs.
 
 mod branches;
 mod catalog;
@@ -122,7 +125,8 @@ impl Txn {
         Some((branches, self.catalog_state.lock().ddl.take()))
     }
 
-    /// Releases everything that other transactions may wait for. `undone` holds catalog changes that did not commit.
+    /// Releases all locks and permits that other transactions may wait for. `uncommitted` holds the catalog changes
+    /// that did not commit.
     fn release(&self, undone: Option<CatalogOverlay>) {
         if let Some(ddl) = undone {
             ddl.forget_created(&self.node);

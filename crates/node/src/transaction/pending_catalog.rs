@@ -112,8 +112,8 @@ pub(super) fn purgeable_replicas(catalog: &Catalog) -> impl Iterator<Item = Purg
     catalog.tables.values().flat_map(move |t| t.fragments.iter().chain(t.target_fragments()).flat_map(made))
 }
 
-/// Returns the purges needed on the members of dropped groups, which can no longer purge anything themselves. These are
-/// their logs, and their part of `dropped` and of earlier pending purges.
+/// Returns the purges to run on the members of dropped groups, because a dropped group cannot purge anything itself.
+/// They cover the group's log table, and the group's replicas in `dropped` and in earlier pending purges.
 fn purges_at_members(node: &NodeContext, before: &Catalog, next: &Catalog, dropped: &[Purge]) -> Vec<Purge> {
     let earlier: Vec<Purge> = node.catalog.purges.lock().iter().map(|pending| pending.purge).collect();
     let mut purges = vec![];

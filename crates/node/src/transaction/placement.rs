@@ -168,11 +168,11 @@ impl Placement<'_> {
             },
         };
         if table.fragments.len() > 1 && table.confines_to_fragment(columns) {
-            // Only the columns of the unique index are known, but they are enough to place the row.
+            // Only the columns of the unique index have values, but they are enough to determine the fragment.
             let mut row = vec![Value::Null; table.columns.len()];
             for (column, value) in columns.iter().zip(values) {
-                if let Some(at) = table.position(*column) {
-                    row[at] = value.clone();
+                if let Some(position) = table.position(*column) {
+                    row[position] = value.clone();
                 }
             }
             let seen = match self.place_in_snapshot(table, &row).await {

@@ -112,7 +112,7 @@ impl Transaction for Txn {
         mode: LockMode,
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
-        // Row locks are valid only while their replica is not replaced, which the table lock prevents.
+        // Row locks are valid only as long as their replica is not replaced. The table lock prevents that replacement.
         self.locks().acquire_table_lock(fragment.table.id, TableLock::Write).await?;
         self.catalog_view().check_locks(&fragment.table, fragment.at)?;
         self.node

@@ -56,7 +56,8 @@ impl Reader<'_> {
         wanted: &[usize],
     ) -> Result<Option<Row>> {
         self.record_read(fragment);
-        // Versions of recorded reads refer to the transaction's snapshot, except in external databases.
+        // While reads are being recorded, their versions refer to the transaction's snapshot, so a direct read is not
+        // allowed. The exception is a standalone server, which tracks the versions of external databases itself.
         let may_be_outside = !self.usage.is_recording() || self.node.role.term.is_none();
         if may_be_outside && let Some((site, replica)) = self.site_for_direct_read(fragment)? {
             self.node.meters.count_key(&fragment.table, fragment.at, key);

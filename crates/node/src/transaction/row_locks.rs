@@ -42,8 +42,8 @@ impl RowLocker<'_> {
                     locked_at.push(participant);
                     let replica = route::replica(table, at, *site)?;
                     let here = self.branches.branch_at(*site).await?.lock(&replica, keys, mode, wait).await;
-                    // Combine the results. The statement may have read any replica, and each reports only changes since
-                    // its own snapshot.
+                    // Combine the results. The statement may have read any replica, and each replica reports only the
+                    // changes since its own snapshot.
                     for (row, here) in locked.iter_mut().zip(self.branches.detect_site_failure(*site, here)?) {
                         row.locked &= here.locked;
                         row.changed |= here.changed;

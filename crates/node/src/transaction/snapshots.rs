@@ -30,7 +30,7 @@ pub(super) struct SnapshotSet {
     announced: Vec<ParticipantId>,
     /// Participants whose snapshots are taken and mutually consistent.
     opened: Vec<ParticipantId>,
-    /// A time before any of the snapshots was taken.
+    /// A time on the transaction coordinator's ledger that precedes all of the snapshots.
     since: Option<LedgerTime>,
 }
 
@@ -142,7 +142,8 @@ impl Snapshots<'_> {
 
     async fn take_snapshots(&self, participants: &[ParticipantId], attempt: u32) -> Result<()> {
         if attempt > 1 {
-            // From here on commits may be held back, and they must not wait for a follower to catch up.
+            // From the second attempt on, commits may be blocked while snapshots are opened. Stop reading from replica
+            // group followers, so that those commits do not wait for a follower to catch up.
             self.branches.leave_followers();
         }
         try_join_all(participants.iter().map(|p| self.take_snapshot(*p, attempt))).await.map(|_| ())
@@ -160,7 +161,8 @@ impl Snapshots<'_> {
         branch.take_snapshot().await
     }
 
-    /// Adds a participant to those that were already read.
+    /// Opens a snapshot at a further participant, and fails unless it is consistent with the snapshots that are already
+    /// open.
     async fn open_later(&self, participant: ParticipantId, site: SiteId) -> Result<()> {
         self.branches.wait_for_acknowledged_commits(participant).await?;
         self.branches.branch_at(site).await?.take_snapshot().await?;

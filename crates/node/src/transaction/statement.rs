@@ -32,8 +32,8 @@ impl Statements<'_> {
         let coordinator = &self.node.coordinator;
         let is_read_committed = self.options.isolation == Isolation::ReadCommitted;
         if is_read_committed && !self.branch_set.is_empty() {
-            // A query that was expected to be the only statement is followed by another one. That one may write, and
-            // must see the latest commits.
+            // A second statement follows a query that was expected to be the only one. The new statement may write and
+            // must see the latest commits, so stop reading from followers.
             self.branches.leave_followers();
         }
         let guards_reads = coordinator.needs_consistent_reads(self.options);

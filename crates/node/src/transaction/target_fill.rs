@@ -58,8 +58,8 @@ impl TargetFiller<'_> {
         if let Some(replicator) = self.node.replicator.as_ref().filter(|_| table.leaderless().is_some()) {
             replicator.pass_on_requests(table).await?;
         }
-        // The replicas of a leaderless table have converged by now, so each target starts with unversioned rows. Its
-        // replicas add these base rows to their clocks after the switch.
+        // The replicas of a leaderless table have converged by now, so each target starts with unversioned rows. The
+        // target's replicas add these rows to their clocks after the targets have replaced the sources.
         let unversioned =
             table.leaderless().map(|_| Arc::new(Table { replication: Replication::All, ..(**table).clone() }));
         let table = unversioned.as_ref().unwrap_or(table);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// What a transaction has read and written.
+/// The replicas and fragments that a transaction has read and written.
 #[derive(Default)]
 pub(super) struct UsageLog {
     /// The replicas that the current statement has used, in ascending order.
@@ -85,7 +85,8 @@ impl Usage<'_> {
         }
     }
 
-    /// Handles an unknown commit outcome by leaving the written fragments without a version permanently.
+    /// Handles an unknown commit outcome. The written fragments are left permanently without a version, so results that
+    /// read them are not cached.
     pub(super) fn handle_unknown_outcome<T>(&self, outcome: &Result<T>) {
         if outcome.as_ref().is_err_and(|error| error.outcome() == Outcome::Indeterminate) {
             self.usage_log.changing.lock().clear();

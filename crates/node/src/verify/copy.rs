@@ -22,7 +22,7 @@ impl SnapshotBranch {
     }
 }
 
-/// Identifies a replica by fragment and site.
+/// A replica under verification, with its names and the branch that reads it.
 pub(super) struct CheckedReplica {
     pub(super) replica: Replica,
     /// The name of the site.

@@ -101,7 +101,7 @@ struct Verifier<'t> {
 }
 
 impl<'t> Verifier<'t> {
-    /// Locks the definitions and opens consistent snapshots on all reachable sites.
+    /// Locks the table's definition and that of its parent, and opens consistent snapshots on all reachable sites.
     async fn begin(txn: &'t Txn, table: Arc<Table>) -> Result<Self> {
         let parent = match &table.fragmentation {
             Fragmentation::Derived { parent, direct: false, .. } => txn.catalog().tables.get(parent).cloned(),
@@ -159,9 +159,9 @@ impl<'t> Verifier<'t> {
         self.findings.into_iter().map(VerifyEvent::Finding).chain([VerifyEvent::Table(self.summary)]).collect()
     }
 
-    /// Adds the members that a replica group compared in [`Verifier::check_replica`] to the summary, each with the
-    /// leader's row count. `is_compared` is true if the comparison with the fragment's other replicas already counts
-    /// the leader's rows.
+    /// Updates the summary for a replica that is stored in a replica group. Each member that
+    /// [`Verifier::check_replica`] compared counts as a replica with the leader's row count. `is_compared` is true if
+    /// the comparison with the fragment's other replicas already counts the leader's rows.
     async fn count_members(&mut self, copy: &CheckedReplica, is_compared: bool) {
         let catalog = self.txn.catalog();
         let is_about_copy =
@@ -235,8 +235,12 @@ impl<'t> Verifier<'t> {
         match copy.run_step(find_misplaced(&copy.replica, &*copy.branch, parent)).await {
             Ok(None) => true,
             Ok(Some(misplaced)) => {
-                let columns: Vec<_> =
-                    self.table.fragmentation_positions().iter().map(|at| self.table.columns[*at].id).collect();
+                let columns: Vec<_> = self
+                    .table
+                    .fragmentation_positions()
+                    .iter()
+                    .map(|position| self.table.columns[*position].id)
+                    .collect();
                 let place = truncate_for_display(self.table.describe(&columns, &misplaced.place));
                 let key = Tally { rows: misplaced.rows, keys: vec![misplaced.key] };
                 let detail = match misplaced.rows {
@@ -252,8 +256,9 @@ impl<'t> Verifier<'t> {
 
     /// Returns the replica of the parent fragment that determines which rows belong to a replica. Prefers the one on
     /// the same site.
-    fn parent_of(&self, copy: &CheckedReplica, replica: usize) -> Result<Option<ParentReplica>> {
-        let (Some(parent), FragmentBounds::Derived(id)) = (&self.parent, &self.table.fragments[replica].bounds) else {
+    fn parent_of(&self, copy: &CheckedReplica, fragment_index: usize) -> Result<Option<ParentReplica>> {
+        let (Some(parent), FragmentBounds::Derived(id)) = (&self.parent, &self.table.fragments[fragment_index].bounds)
+        else {
             return Ok(None);
         };
         let missing = || Error::internal(format!("fragment {id} of table \"{}\" cannot be read", parent.name));
@@ -269,7 +274,7 @@ impl<'t> Verifier<'t> {
         Err(missing())
     }
 
-    /// Compares the replicas of a fragment with one that has the most common content.
+    /// Compares the replicas of a fragment with a reference replica, which has the most common digest.
     async fn compare(&mut self, copies: Vec<CheckedReplica>) {
         let all = KeyRange::ALL;
         let requests: Vec<_> =
@@ -332,7 +337,8 @@ the key differently"
             self.report_rows(copy, FindingKind::Extra, extra, format!("not in {other}"));
         }
         if different.rows > 0 {
-            let columns: Vec<&str> = columns.iter().map(|at| self.table.columns[*at].name.as_str()).collect();
+            let columns: Vec<&str> =
+                columns.iter().map(|position| self.table.columns[*position].name.as_str()).collect();
             let detail = format!("{} different in {other}", columns.join(", "));
             self.report_rows(copy, FindingKind::Different, different, detail);
         }

@@ -46,7 +46,7 @@ fn a_commit_reaches_all_participants_or_none(engines: [Engine; 2]) -> TestResult
     Ok(())
 }
 
-/// Crashes the node at each step of a transfer in turn, until the transfer completes without a crash.
+/// Repeats a transfer, crashing the node one step later each time, until the transfer completes without a crash.
 fn crash_at_every_step(engines: [Engine; 2], moves: &'static [(i32, i32)]) -> TestResult {
     let mut rig = Rig::of(engines)?;
     rig.accounts()?;
@@ -67,7 +67,7 @@ fn crash_at_every_step(engines: [Engine; 2], moves: &'static [(i32, i32)]) -> Te
             }
         })?;
         let steps = run.faults.steps();
-        // The transfer may finish before it reaches the armed step.
+        // The transfer may finish before it reaches the step at which the crash is injected.
         let completed = acknowledged && steps.len() <= step;
         rig.restart()?;
         rig.wait_until_resolved()?;
@@ -79,7 +79,7 @@ fn crash_at_every_step(engines: [Engine; 2], moves: &'static [(i32, i32)]) -> Te
         assert!(moved == all || (!acknowledged && moved == nothing), "{moved:?} after {steps:?}");
         before = after;
         if completed {
-            // Prepare, decide and finish take at least this many steps.
+            // Preparing, recording the decision and committing the branches take at least this many steps.
             assert!(step >= 6, "{steps:?}");
             return Ok(());
         }
@@ -99,7 +99,7 @@ fn a_crash_at_any_step_with_three_participants(engines: [Engine; 2]) -> TestResu
     crash_at_every_step(engines, &[(0, -10), (1, 3), (2, 7)])
 }
 
-/// A server crashes at each step of a commit and is restarted.
+/// Crashes and restarts an external database server at each step of a commit.
 fn a_server_dies_at_any_step(engines: [Engine; 2]) -> TestResult {
     let mut rig = Rig::of(engines)?;
     rig.accounts()?;
@@ -137,7 +137,8 @@ fn a_server_dies_at_any_step(engines: [Engine; 2]) -> TestResult {
     Ok(())
 }
 
-/// A decided commit is acknowledged after the timeout although a site is down, and reads fail rather than miss it.
+/// Once the commit decision is recorded, the commit is acknowledged after a timeout even if a site is down. Reads then
+/// fail instead of returning the old rows.
 fn acknowledges_decided_commit_while_site_is_down(engines: [Engine; 2]) -> TestResult {
     let mut rig = Rig::of(engines)?;
     rig.accounts()?;
@@ -164,7 +165,7 @@ fn acknowledges_decided_commit_while_site_is_down(engines: [Engine; 2]) -> TestR
     Ok(())
 }
 
-/// Recovery ignores prepared transactions that are not its own.
+/// Recovery ignores prepared transactions that this server did not create.
 fn recovery_ignores_foreign_prepared_transactions(engines: [Engine; 2]) -> TestResult {
     let mut rig = Rig::of(engines)?;
     rig.accounts()?;

@@ -16,7 +16,7 @@ async fn ddl_and_rows_commit_together_and_survive_restart() -> Result<()> {
     let sequence = txn.catalog().sequence("t_n_seq").map(|s| s.id).unwrap_or(atoll_model::RelationId(0));
     assert_eq!(w.node.sequences().next_values(sequence, 2).await?, 1);
     insert(&*txn, "t", vec![vec![int(1), int(1)]]).await?;
-    assert!(w.node.catalog().table("t").is_none(), "not visible before it is committed");
+    assert!(w.node.catalog().table("t").is_none(), "an uncommitted table must not be visible");
     txn.commit().await?;
     assert_eq!(w.node.sequences().next_values(sequence, 1).await?, 3);
     let before = w.rows("t").await?;
@@ -75,7 +75,7 @@ async fn truncated_rows_are_invisible_and_purged() -> Result<()> {
         }
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
-    assert_eq!(left(), 0, "purged in the background");
+    assert_eq!(left(), 0, "the truncated rows must be purged in the background");
     assert_eq!(w.rows("t").await?.len(), 1);
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Replica groups on each engine: crashes at every step of logging, committing and applying, locks lost with a
-//! connection, and a fenced driver.
+//! Tests replica groups on each engine: crashes at every step of logging, committing and applying, locks lost with a
+//! connection, and fencing of a group driver that another process has replaced.
 
 use crate::fixture::{self, list_fragment};
 use crate::rig::*;
@@ -61,7 +61,8 @@ fn assert_members_agree(run: &Run) -> TestResult {
 
 fn crash_at_every_step(members: Members) -> TestResult {
     let mut rig = rig(members)?;
-    // Cover a commit within the group, one across two participants, and a serializable one, which the member prepares.
+    // Cover a commit within the group, one across two participants, and a serializable one, which is prepared on the
+    // leader.
     for (isolation, moves, all) in [
         (Isolation::ReadCommitted, [(1, -1), (4, 1)], [0, -1, 1]),
         (Isolation::ReadCommitted, [(0, -1), (1, 1)], [-1, 1, 0]),
@@ -107,8 +108,8 @@ fn survives_crash_at_any_step_with_mariadb_members() -> TestResult {
     crash_at_every_step(Members::Of(Engine::Maria))
 }
 
-/// The leader loses the first transaction's connection while its log entry is in flight. The second transaction then
-/// gets the row lock and reads the old row.
+/// The first transaction loses its connection to the leader while its log entry is in flight. The second transaction
+/// then acquires the row lock and reads the old row.
 #[test]
 fn no_lost_update_when_connection_loses_its_locks() -> TestResult {
     let rig = rig(Members::Of(Engine::Postgres))?;
@@ -117,8 +118,8 @@ fn no_lost_update_when_connection_loses_its_locks() -> TestResult {
     run.block_on(transfer(&*first, &[(1, 1)]))?;
     run.faults.pause_at(0);
     let first = run.spawn(async move { first.commit().await });
-    // Identify the backend as the only one that has written to two tables, for its row and its commit marker. A
-    // statement that is only prepared also holds the lock, but runs immediately, so require some idle time.
+    // Find the transaction's backend: the only one that has written to two tables (the row and the commit marker).
+    // Preparing a statement also takes the table lock, but execution follows immediately, so require some idle time.
     let kill = "SELECT count(pg_terminate_backend(pid)) FROM (\
         SELECT pid FROM pg_stat_activity JOIN pg_locks USING (pid) JOIN pg_class c ON c.oid = relation \
         WHERE state = 'idle in transaction' AND state_change < now() - interval '300 ms' \
@@ -145,7 +146,8 @@ fn no_lost_update_when_connection_loses_its_locks() -> TestResult {
     assert_members_agree(run)
 }
 
-/// Starts a copy of the data directory while the original process keeps running.
+/// Starts a second node on a copy of the data directory, and checks that the original node, which is still running, can
+/// no longer commit.
 fn check_replaced_driver_is_fenced(engine: Engine) -> TestResult {
     let rig = rig(Members::Of(engine))?;
     let (old, isolation) = (rig.run(), Isolation::ReadCommitted);

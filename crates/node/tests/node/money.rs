@@ -1,6 +1,6 @@
 //! Concurrent transfers between participants, with reads across all of them. The total is conserved, and no read sees a
 //! partial transfer.
-#![allow(clippy::print_stderr, reason = "a report for people")]
+#![allow(clippy::print_stderr, reason = "the tests print their statistics")]
 
 use crate::fixture;
 use crate::rig::*;
@@ -20,7 +20,7 @@ over_engines!(
 
 const TOTAL: i32 = 3 * INITIAL_BALANCE;
 
-/// Statistics of a run.
+/// Statistics of a workload, and the flag that stops it.
 #[derive(Default)]
 struct Counts {
     stop: AtomicBool,
@@ -60,7 +60,7 @@ fn start(run: &Run, counts: &Arc<Counts>, isolation: Isolation) -> Vec<tokio::ta
                         counts.unknown.fetch_add(1, Ordering::Relaxed);
                     }
                     Err(e) if is_retryable(e.kind()) => tokio::time::sleep(Duration::from_millis(5)).await,
-                    Err(e) => return Err(format!("mover {at}: {e:?}")),
+                    Err(e) => return Err(format!("writer {at}: {e:?}")),
                 }
             }
             Ok(())
@@ -87,7 +87,7 @@ fn start(run: &Run, counts: &Arc<Counts>, isolation: Isolation) -> Vec<tokio::ta
                             }
                         }
                         if isolation != Isolation::ReadCommitted && read[0] != read[1] {
-                            return Err(format!("two snapshots: {read:?}"));
+                            return Err(format!("repeated read returned different balances: {read:?}"));
                         }
                     }
                     Err(e) if is_retryable(e.kind()) => {
@@ -177,7 +177,8 @@ fn money_is_conserved_across_crashes(engines: [Engine; 2]) -> TestResult {
     Ok(())
 }
 
-/// A transaction reads a participant after a transfer has committed on both it and one that was read earlier.
+/// A transaction reads participant A. Then a transfer commits on both A and B. The transaction's first read of B must
+/// fail, because its snapshot of B would be inconsistent with that of A.
 fn rejects_inconsistent_late_snapshot(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     rig.accounts()?;
@@ -194,7 +195,8 @@ fn rejects_inconsistent_late_snapshot(engines: [Engine; 2]) -> TestResult {
             transfer(&*mover, &moves).await?;
             mover.commit().await?;
         }
-        // The commits spanned sites 0 and 1, so a snapshot of 2 is consistent with 1, but one of 0 is not.
+        // The transfers spanned sites 0 and 1. A new snapshot of site 2 is therefore consistent with the earlier
+        // snapshot of site 1, but a new snapshot of site 0 is not.
         assert!(get(2).await?.is_some());
         assert_eq!(get(0).await.err().map(|e| e.kind()), Some(ErrorKind::SerializationFailure));
         Ok::<_, atoll_model::Error>(())

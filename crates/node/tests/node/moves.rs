@@ -26,7 +26,7 @@ fn order(fragment: &str, to: &str) -> MoveRequest {
     MoveRequest { table: "t".into(), fragment: fragment.into(), from: None, to: to.into(), wait: true }
 }
 
-/// Returns a row with a key, the fragmentation value, a number and a unique number.
+/// Returns a row of table `t`: the key `id`, region `a`, the value `n` and the unique value `u`.
 fn row(id: i32, n: i32, u: i32) -> Vec<Value> {
     vec![int(id), text("a"), int(n), int(u)]
 }
@@ -287,7 +287,7 @@ fn stale_replica_catches_up(engines: [Engine; 2]) -> TestResult {
     let tasks = writers(rig.run(), &first, &stop);
     wait_until("the replica is marked stale", || sites_of(rig.node()) == ["pb"])?;
     std::thread::sleep(Duration::from_millis(500));
-    // The definition cannot be changed while one of the replicas is stale.
+    // The table's schema cannot be changed while one of its replicas is stale.
     let rejected = rig.ddl(CatalogCommand::CreateIndex { table: "t".into(), index: index(&["n"], false) });
     let rejected = rejected.err().and_then(|e| e.downcast::<Error>().ok()).map(|e| e.kind());
     assert_eq!(rejected, Some(ErrorKind::NotInPrerequisiteState));
@@ -387,7 +387,7 @@ async fn moves_fragments_between_embedded_sites() -> atoll_model::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn move_can_be_cancelled_and_restarted() -> atoll_model::Result<()> {
     let world = embedded().await?;
-    // A transaction that has written to the table blocks the switch.
+    // A transaction that has written to the table blocks the switch to the new replica.
     let writer = world.node.begin(long_lock_timeout());
     let t = world.table("t");
     let node = world.node.clone();
@@ -470,7 +470,7 @@ async fn definitions_change_while_a_fragment_moves() -> atoll_model::Result<()> 
     };
     assert!(is_served_at("s3").await, "{:?}", ready_value(world.node.views().moves()));
     assert_eq!(world.rows("t").await?.len(), 2000);
-    // A fragment that is truncated during a move continues to be moved.
+    // The move continues even if the table is truncated meanwhile.
     world.node.maintenance().move_fragment(MoveRequest { wait: false, ..order("t_a", "s1") }).await?;
     let truncate = CatalogCommand::Truncate { tables: vec!["t".into()], restart_identity: false };
     let mut emptied = world.ddl(truncate.clone()).await;
@@ -481,7 +481,7 @@ async fn definitions_change_while_a_fragment_moves() -> atoll_model::Result<()> 
         emptied = world.ddl(truncate.clone()).await;
     }
     emptied?;
-    // Wait for the switch, because a concurrent statement would fail with 40001.
+    // Wait for the switch to the new replica, because a concurrent statement would fail with 40001.
     assert!(is_served_at("s1").await, "{:?}", ready_value(world.node.views().moves()));
     assert!(world.rows("t").await?.is_empty());
     world.insert("t", vec![]).await?;
@@ -493,8 +493,8 @@ async fn row_lock_blocks_switch() -> atoll_model::Result<()> {
     let world = embedded().await?;
     let moved = |name: &str| {
         let catalog = world.node.catalog();
-        let at = catalog.fragment(name).map(|(t, at)| t.fragments[at].replicas.clone());
-        at.and_then(|sites| Some(catalog.sites.get(sites.first()?)?.name.clone()))
+        let replicas = catalog.fragment(name).map(|(t, position)| t.fragments[position].replicas.clone());
+        replicas.and_then(|sites| Some(catalog.sites.get(sites.first()?)?.name.clone()))
     };
     let fragment = FragmentRef { table: world.table("t"), at: 0 };
     let holder = loop {

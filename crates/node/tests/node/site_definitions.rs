@@ -1,4 +1,5 @@
-//! DDL on tables with replicas on external databases takes effect both there and in the catalog, or in neither.
+//! DDL on a table with replicas on external databases is atomic: it takes effect both in those databases and in the
+//! catalog, or in neither.
 
 use crate::fixture::{
     self, derived, fully_replicated, index, insert, int, list_fragment, references, short_timeout_options, table, text,
@@ -152,7 +153,7 @@ fn foreign_keys_hold_between_participants(engines: [Engine; 2]) -> TestResult {
     rig.wait_until_resolved()
 }
 
-/// A derived row is stored with its parent and moves with it, on any engine.
+/// A co-located row is stored with its parent row and moves with it, on any engine.
 fn rows_move_between_engines(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     let users = fixture::by_list(table("users", "uid text key, region text"), "region");
@@ -194,7 +195,7 @@ fn set(option: &str, value: String) -> OptionChange {
     OptionChange::Set(option.into(), value)
 }
 
-/// New options are tested first, and then apply to new connections, also after a restart.
+/// New site options are validated first. They then apply to new connections, also after a restart.
 #[test]
 fn sites_are_altered() -> TestResult {
     let mut rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
@@ -232,7 +233,7 @@ fn sites_are_altered() -> TestResult {
     Ok(())
 }
 
-/// A site's description of its tables is enough to adopt them.
+/// The table descriptions that a PostgreSQL site returns contain everything needed to adopt the tables.
 #[test]
 fn tables_of_a_site_are_described() -> TestResult {
     let rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
@@ -273,7 +274,7 @@ fn tables_of_a_site_are_described() -> TestResult {
     Ok(())
 }
 
-/// A MariaDB server's description of its tables is enough to adopt them.
+/// The table descriptions that a MariaDB site returns contain everything needed to adopt the tables.
 #[test]
 fn tables_of_mariadb_are_described() -> TestResult {
     let rig = Rig::of([Engine::Maria, Engine::Postgres])?;

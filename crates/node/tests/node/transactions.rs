@@ -38,7 +38,7 @@ fn transaction_log_records_outcomes() -> TestResult {
     let before = ready_value(rig.node().views().transactions_log()).len();
     move_one(&rig, 0, 1)?;
     move_one(&rig, 1, 2)?;
-    // A single-site transaction does not involve the coordinator and is not logged.
+    // A single-site transaction needs no two-phase commit and is not logged.
     move_one(&rig, 1, 1)?;
     eventually(|| ready_value(rig.node().views().transactions_log()).len() == before + 2)?;
     let log = ready_value(rig.node().views().transactions_log());
@@ -171,7 +171,7 @@ fn server_without_prepared_transactions_allows_only_single_site_writes() -> Test
         0,
         "CREATE TABLE kept (region text, id int, PRIMARY KEY (region, id)); INSERT INTO kept VALUES ('pa', 1)",
     )?;
-    // The key includes the fragmentation column, so no other fragment must be locked.
+    // The key includes the fragmentation column, so an insert needs no lock on other fragments.
     let mut kept = fixture::by_list(fixture::table("kept", "region text key, id int key"), "region");
     kept.sites = vec!["home".into()];
     rig.ddl(CatalogCommand::CreateTable(Box::new(kept)))?;
@@ -208,7 +208,7 @@ fn server_without_prepared_transactions_allows_only_single_site_writes() -> Test
             && !log[0].committed
             && log[0].reason.as_deref() == Some("55000: prepared transactions are disabled at site \"pa\"")
     })?;
-    // Creating a table there is a distributed transaction between the site and the catalog.
+    // Creating a table on `pa` is a distributed transaction between that site and the catalog.
     let mut there = fixture::fully_replicated(fixture::table("there", "id int key"));
     there.sites = vec!["pa".into()];
     let rejected = rig.ddl(CatalogCommand::CreateTable(Box::new(there))).err().ok_or("the table was created")?;
@@ -216,8 +216,8 @@ fn server_without_prepared_transactions_allows_only_single_site_writes() -> Test
     rig.wait_until_resolved()
 }
 
-/// With `Site`, each site responds immediately with its own state. With `Cluster`, a read waits for a commit in
-/// progress.
+/// With `ReadConsistency::Site`, each site responds immediately with its own state. With `ReadConsistency::Cluster`, a
+/// read waits for a commit in progress.
 #[test]
 fn read_consistency_controls_waiting_for_commits() -> TestResult {
     let rig = Rig::of([Engine::Postgres, Engine::Postgres])?;

@@ -163,7 +163,7 @@ fn reports_changed_rows(engines: [Engine; 2]) -> TestResult {
     assert_eq!((different.table.as_deref(), different.fragment.is_some()), (Some("c"), true));
     assert_eq!((summaries[0].replicas, summaries[0].compared, summaries[0].findings), (3, 50 + 49 + 51, 3));
 
-    // The replica that disagrees with the other two is reported, regardless of its site.
+    // VERIFY reports the replica that differs from the other two, whichever site it is on.
     for sql in [
         "UPDATE @f SET @t = 't7' WHERE @id = 7",
         "UPDATE @f SET @n = @id * 10 WHERE @id IN (8, 9)",

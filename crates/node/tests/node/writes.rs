@@ -9,7 +9,7 @@ fn kind<T>(result: Result<T>) -> Option<ErrorKind> {
     result.err().map(|e| e.kind())
 }
 
-/// Creates `users`, fragmented by region, and `reads`, derived from it.
+/// Creates `users`, fragmented by region, and `reads`, which is co-located with it.
 async fn news() -> Result<TestNode> {
     let w = TestNode::new().await?;
     w.create(by_list(table("users", "uid text key, region text"), "region")).await?;

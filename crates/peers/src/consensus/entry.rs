@@ -39,7 +39,7 @@ pub(super) enum Command {
     Commit(Arc<Commit>),
     /// Changes the coordinator's register if it has the expected value.
     Propose(Proposal),
-    /// Rejects all further commits of `run`. Applies only in `epoch`.
+    /// Rejects all further commits of `incarnation_id`. Applies only in `epoch`.
     Fence { epoch: u64, run: u64 },
 }
 
@@ -54,9 +54,9 @@ pub(super) struct InitialState {
 pub(super) struct CommitId {
     /// The coordinator epoch.
     pub(super) epoch: u64,
-    /// A random ID that a node generates each time it starts to run transactions.
+    /// A random ID of the node's incarnation, generated each time that the node starts to run transactions.
     pub(super) run: u64,
-    /// The sequence number of the commit within the run.
+    /// The sequence number of the commit within the incarnation.
     pub(super) number: u64,
 }
 

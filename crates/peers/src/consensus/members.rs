@@ -102,8 +102,8 @@ pub(super) fn roles(membership: &Membership, leader: Option<u64>) -> Vec<Member>
     membership.nodes().map(member).collect()
 }
 
-/// Checks that the nodes at `addresses` are not all in a different cluster from this node, whose address is `own`.
-/// Nodes that do not respond are ignored.
+/// Checks that the nodes at `addresses` are not all in a different cluster from this node, whose address is
+/// `own_address`. Nodes that do not respond are ignored.
 ///
 /// # Errors
 /// Returns `InvalidAuthorization` if every node that responded belongs to another cluster.
@@ -294,8 +294,8 @@ impl Peer {
         changed.map_or_else(write_failure, |_| Ok(LeaderReply::Done))
     }
 
-    /// True if another process with the candidate's id runs at `address`. That address may also lead to the candidate
-    /// itself, when it advertises a host name in place of its IP address or the other way round.
+    /// Returns true if another process with the candidate's ID runs at `address`. That address may also resolve to the
+    /// candidate itself, if the candidate now advertises a host name instead of its IP address, or vice versa.
     async fn has_duplicate_at(&self, candidate: &Candidate, address: &str) -> bool {
         if !self.is_alive(candidate.node, address).await {
             return false;

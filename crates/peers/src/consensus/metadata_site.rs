@@ -33,7 +33,7 @@ use tokio::time::timeout;
 /// Maximum time that a branch waits for this node to apply the start of its epoch.
 const EPOCH_START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Creates the site for the transactions of `run` in `epoch`.
+/// Creates the site for the transactions of `incarnation_id` in `epoch`.
 pub(super) fn site(consensus: Arc<Consensus>, epoch: u64, run: u64) -> Arc<dyn Site> {
     Arc::new(MetadataSite { consensus, epoch, run, branches: AtomicU64::new(0) })
 }
@@ -194,7 +194,7 @@ impl Branch for MetadataBranch {
     }
 
     fn rollback_to(&self, savepoint: u64) {
-        // No savepoint is ever too large for `usize`.
+        // A valid savepoint always fits in a `usize`.
         self.state.lock().writes.truncate(usize::try_from(savepoint).unwrap_or(usize::MAX));
     }
 

@@ -259,7 +259,7 @@ impl Consensus {
     }
 
     /// Returns the cluster metadata as a site, for transactions in `epoch`. Reads and writes fail once a later epoch
-    /// has started. Writes also fail once `run` has been [fenced](Consensus::fence).
+    /// has started. Writes also fail once `incarnation_id` has been [fenced](Consensus::fence).
     pub fn metadata_site(self: &Arc<Self>, epoch: u64, run: u64) -> Arc<dyn Site> {
         metadata_site::site(self.clone(), epoch, run)
     }
@@ -270,8 +270,8 @@ impl Consensus {
         rand::random()
     }
 
-    /// Prevents all further commits of `run` in `epoch`. The fence is in effect when this returns, unless the epoch has
-    /// ended.
+    /// Prevents all further commits of `incarnation_id` in `epoch`. The fence is in effect when this returns, unless
+    /// the epoch has ended.
     ///
     /// # Errors
     /// Returns `SiteUnavailable` on timeout, in which case the fence may still take effect.

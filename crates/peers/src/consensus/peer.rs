@@ -77,7 +77,7 @@ impl Peer {
         self.raft.metrics().borrow().running_state.as_ref().map_err(stopped).copied()
     }
 
-    /// Returns true if this replica has no log and no cluster's permission to start one.
+    /// Returns true if this replica has no log and has not been admitted to a cluster.
     pub(super) fn is_blank(&self) -> bool {
         !self.is_participating.load(Ordering::Acquire)
     }

@@ -4,11 +4,11 @@
 //!
 //! Responses can be lost, so a commit is resubmitted under the same [`CommitId`] until its outcome is known. The state
 //! records the applied commits and never applies one twice. This record is bounded, because each commit carries the
-//! number below which all commits of its run have completed (as in Lee et al., *Implementing Linearizability at Large
-//! Scale and Low Latency*, SOSP 2015).
+//! number below which all commits of its incarnation have completed (as in Lee et al., *Implementing Linearizability at
+//! Large Scale and Low Latency*, SOSP 2015).
 //!
-//! Invariant: a commit takes effect at most once, and never after its epoch has ended or its run has been fenced. Once
-//! the register shows a later epoch, the outcome of every commit of an earlier one is therefore final.
+//! Invariant: a commit takes effect at most once, and never after its epoch has ended or its incarnation has been
+//! fenced. Once the register shows a later epoch, the outcome of every commit of an earlier one is therefore final.
 
 use super::entry::{Command, Commit, CommitId, InitialState};
 use super::record::Value;
@@ -36,13 +36,13 @@ pub(super) struct Head {
     epochs: BTreeMap<u64, Epoch>,
 }
 
-/// The applied commits of one epoch, by run. There is one run for each node start in the epoch.
+/// The applied commits of one epoch, by incarnation ID. There is one incarnation for each node start in the epoch.
 type Epoch = BTreeMap<u64, AppliedCommits>;
 
-/// The applied commits of one run.
+/// The applied commits of one incarnation.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 struct AppliedCommits {
-    /// True if no further commit of the run may be applied.
+    /// True if no further commit of the incarnation may be applied.
     fenced: bool,
     /// Commits with a lower number are no longer recorded, and are rejected.
     completed_below: u64,
@@ -54,7 +54,7 @@ struct AppliedCommits {
 pub(super) enum CommitOutcome {
     /// The commit was applied.
     Applied,
-    /// The commit will never be applied, because a later epoch has started or its run was fenced.
+    /// The commit will never be applied, because a later epoch has started or its incarnation was fenced.
     Rejected,
     /// The commit's epoch is too old for its outcome to be known.
     Unknown,
@@ -183,8 +183,8 @@ mod tests {
         begin(&mut state, 1);
         assert!(apply(&mut state, &commit(1, 7, 2, 1)));
         assert!(apply(&mut state, &commit(1, 7, 1, 1)), "commits may be applied out of order");
-        assert!(!apply(&mut state, &commit(1, 7, 2, 1)), "twice");
-        assert!(apply(&mut state, &commit(1, 8, 3, 1)), "each run has its own sequence numbers");
+        assert!(!apply(&mut state, &commit(1, 7, 2, 1)), "a commit must not be applied twice");
+        assert!(apply(&mut state, &commit(1, 8, 3, 1)), "each incarnation has its own sequence numbers");
         state.apply(&Command::Fence { epoch: 1, run: 8 }, |_| {});
         assert!(!apply(&mut state, &commit(1, 8, 4, 1)), "fenced");
         assert_eq!(
@@ -193,7 +193,7 @@ mod tests {
         );
         assert_eq!((outcome(&state, 1, 7, 2), outcome(&state, 1, 7, 3)), (Some(CommitOutcome::Applied), None));
         begin(&mut state, 2);
-        assert!(!apply(&mut state, &commit(1, 7, 3, 1)), "late");
+        assert!(!apply(&mut state, &commit(1, 7, 3, 1)), "a commit of an ended epoch must not be applied");
         assert_eq!(
             (outcome(&state, 1, 7, 2), outcome(&state, 1, 7, 3)),
             (Some(CommitOutcome::Applied), Some(CommitOutcome::Rejected))

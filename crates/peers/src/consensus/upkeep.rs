@@ -23,7 +23,7 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum time to wait for a snapshot in one round.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Maximum number of nodes that are asked in turn for the member list in one round.
+/// Maximum number of nodes that are queried in turn for the member list in one round.
 const MAX_NODES_ASKED: usize = 3;
 
 /// Returns a watch of the members and their roles.
@@ -81,8 +81,8 @@ async fn refresh_from_leader(peer: &Peer) {
     *peer.lags.lock() = reported.unwrap_or_default();
 }
 
-/// Requests the member list from the leader, if that is another node. A removed node gets no leader updates, so other
-/// members are asked for a redirect.
+/// Requests the member list from the leader, if that is another node. A removed node gets no leader updates, so it
+/// requests a redirect from other members.
 async fn ask_for_members(peer: &Peer) -> Option<Lags> {
     let mut next: Vec<String> = peer.members().into_iter().map(|member| member.address).collect();
     next.shuffle(&mut rand::rng());

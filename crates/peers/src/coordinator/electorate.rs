@@ -34,9 +34,9 @@ const MAX_POSITION_WAIT: Duration = Duration::from_secs(1);
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum ElectionRequest {
     /// Polls a node's liveness and log position. The node responds with a [`CandidateStatus`] once its log has reached
-    /// `at_least`, or after `within`.
+    /// `at_least`, or after `max_wait`.
     Poll { at_least: Position, within: Duration },
-    /// Asks the coordinator to make a nomination, and to hand over if another node is nominated. The response is the
+    /// Requests that the coordinator make a nomination, and hand over if another node is nominated. The response is the
     /// [`Nomination`].
     Elect(Policy),
 }
@@ -116,7 +116,7 @@ impl Electorate {
         Err(Error::new(ErrorKind::SiteUnavailable, format!("node {} has not caught up", successor.node)))
     }
 
-    /// Returns this node's status once its log has reached `at_least`, or after `within`.
+    /// Returns this node's status once its log has reached `at_least`, or after `max_wait`.
     ///
     /// # Errors
     /// Returns `AdminShutdown` if this node is no longer a member.

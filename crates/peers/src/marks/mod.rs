@@ -1,6 +1,8 @@
 //! The driver of [`atoll_protocol::marks`]: stores this node's high-water mark and compares marks with its peers.
 //!
-//! Marks are exchanged outside Raft, because a node must verify that its store is current before it votes.
+//! A high-water mark records how far a node's store has advanced. A store that is behind the mark that its peers have
+//! recorded was erased or restored from a backup. Marks are exchanged outside Raft, because a node must verify that its
+//! store is current before it votes.
 //!
 //! Invariant: this node's mark is durable before it is sent to any peer.
 
@@ -36,7 +38,7 @@ pub const LISTEN_TIME: Duration = Duration::from_secs(1);
 /// Time for which a peer may send requests after marks were compared with it.
 const COMPARISON_TTL: Duration = Duration::from_secs(6);
 
-/// Interval between two rounds of calls.
+/// Interval between two rounds of mark comparisons.
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -119,7 +121,7 @@ impl Marks {
         self.state.lock().record.table.phase()
     }
 
-    /// True if the cluster has seen a later state of this node's store.
+    /// True if the cluster has recorded a later state of this node's store.
     pub fn is_stale(&self) -> bool {
         self.state.lock().record.table.is_stale()
     }
@@ -135,7 +137,7 @@ impl Marks {
         self.state.lock().compared.get(&peer).is_some_and(|at| at.elapsed() < COMPARISON_TTL)
     }
 
-    /// Returns the verdict on this node's store, if there is one yet.
+    /// Returns the verdict on whether this node's store is current or stale, if there is one yet.
     pub fn verdict(&self) -> Option<Verdict> {
         self.state.lock().verdict
     }
@@ -186,7 +188,7 @@ impl Marks {
     }
 
     /// Discards the state in a stale store that other nodes rely on: the Raft state and the timestamp server's limit.
-    /// Rows are retained. `caller` is the cluster to rejoin, or `None` for the store's own.
+    /// Rows are retained. `cluster` is the cluster to rejoin, or `None` for the store's own.
     ///
     /// # Errors
     /// Fails if the store cannot be written.

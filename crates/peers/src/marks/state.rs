@@ -41,7 +41,7 @@ pub struct FormerCluster {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) table: MarkTable,
-    /// Set until the node has rejoined, so that a restart does not create a new cluster.
+    /// The cluster to rejoin. Set until the node has rejoined, so that a restart does not create a new cluster.
     pub(super) rejoins: Option<FormerCluster>,
     /// True if the node created its cluster. That was a mistake if another cluster already had a member with its ID.
     pub(super) is_founder: bool,
@@ -56,7 +56,7 @@ pub(super) struct Report {
     cluster: Option<ClusterId>,
     roster: Roster,
     histories: Histories,
-    /// True if the sender has consensus state that is not known to be stale.
+    /// True if the sender is a *witness*: it has consensus state that is not known to be stale.
     is_witness: bool,
     /// True if the receiver must store the histories before it responds.
     pub(super) flush: bool,

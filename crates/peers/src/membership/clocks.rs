@@ -28,7 +28,7 @@ const HINT: &str =
 /// Monitors the offsets between the peers' clocks and this node's.
 #[derive(Debug)]
 pub(super) struct ClockMonitor {
-    /// The time for which the clock must be wrong before a warning, long enough for all peers to have responded.
+    /// How long the clock must be wrong before a warning is logged. It is long enough for all peers to have responded.
     warning_delay: Duration,
     offsets: Mutex<ClockOffsets>,
 }
@@ -64,7 +64,7 @@ impl ClockMonitor {
         ClockMonitor { warning_delay: heartbeat * 3 / 2, offsets: Mutex::default() }
     }
 
-    /// Records the time in a peer's response, which arrived `after` the request was sent.
+    /// Records the time in a peer's response. The last argument is the round-trip time of the request.
     pub(super) fn record_response(&self, node: NodeId, response: &[u8], after: Duration) {
         // Older versions do not send their time.
         let Ok(remote_time) = wire::decode::<i64>(response) else { return };

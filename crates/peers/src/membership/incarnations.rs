@@ -32,8 +32,8 @@ impl IncarnationRecord {
         IncarnationRecord::begin_after(store, None).await
     }
 
-    /// Like [`IncarnationRecord::begin`], but with a number above `known`. That is the last incarnation recorded by the cluster,
-    /// which a restored store no longer has.
+    /// Like [`IncarnationRecord::begin`], but with a number above the given one. That number is the last incarnation
+    /// recorded by the cluster, which a store restored from a backup may not have.
     pub(crate) async fn begin_after(store: &Arc<Store>, known: Option<u32>) -> Result<IncarnationRecord> {
         let records = Records::open(store)?;
         let mut run = match records.read::<IncarnationRecord>(RUN)? {

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 /// Interval between measurements.
 const PERIOD: Duration = Duration::from_secs(2);
 
-/// Number of recent writes of which the fastest is reported. Slower ones waited for concurrent writes, which is already
-/// counted as load.
+/// Number of recent writes from which the minimum latency is reported. Slower writes waited for concurrent ones, and
+/// that wait is already reflected in the load.
 const WRITE_SAMPLES: usize = 8;
 
 /// The name of the record that is written.

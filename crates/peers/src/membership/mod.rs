@@ -189,8 +189,8 @@ impl Members {
         self.terminated().await;
     }
 
-    /// Waits until this incarnation is no longer a member, because it left, was removed or was superseded. It has no
-    /// further work then.
+    /// Waits until this incarnation is no longer a member, because it left, was removed or was superseded. The driver
+    /// does no further work after that.
     pub async fn terminated(&self) {
         // The sender is a field of `self`, so this cannot fail.
         let _ = self.terminated.subscribe().wait_for(|over| *over).await;

@@ -1,8 +1,8 @@
 //! Limits the membership messages in flight and logs delivery failures.
 //!
 //! Invariant: at most [`MAX_IN_FLIGHT_PER_NODE`] messages are in flight to one address, and to at most
-//! [`MAX_ADDRESSES`] addresses, so an unresponsive node does not delay the others. Excess messages are dropped, as any
-//! network may do. The state machine resends what it needs.
+//! [`MAX_ADDRESSES`] addresses, so an unresponsive node does not delay the others. Excess messages are dropped, which
+//! the protocol tolerates like any packet loss.
 
 use atoll_model::ErrorKind;
 use atoll_ports::transport::RpcError;

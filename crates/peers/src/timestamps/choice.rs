@@ -1,13 +1,15 @@
-//! The choice of a cluster's timestamp servers. The coordinator makes it, and all nodes read it from their replicas.
+//! The choice of a cluster's timestamp servers. The coordinator makes it, and all nodes read it from their replicas of
+//! the cluster metadata.
 //!
 //! The first choice is made as soon as there are [`MIN_FAULT_TOLERANT_SERVERS`] voters, or earlier if a client requests
 //! a timestamp. It is replaced by the next *generation* when one of its servers has lost its store or left the cluster,
 //! or when the cluster has grown to that many voters. The coordinator first *seals* a majority of the old servers: each
 //! durably stops replying and reports its limit. The new generation starts above those limits.
 //!
-//! Invariant: timestamps stay unique and ordered across generations. Every completed old session has replies at or
-//! above its result from a majority. That majority includes a sealed server, so the result is below the new floor. An
-//! old session that starts after the seal cannot reach a majority.
+//! Invariant: timestamps stay unique and ordered across generations. Every completed client session of the old
+//! generation received replies at or above its result from a majority of servers. That majority includes a sealed
+//! server, so the result is below the new generation's floor. An old-generation session that starts after the seal
+//! cannot reach a majority.
 
 use super::{Generation, Lanes, TimestampContext, TimestampRequest};
 use crate::consensus::{Consensus, Registry};
@@ -32,7 +34,8 @@ const FIRST: &[u8] = b"timestamps";
 /// The metadata key of the current [`ServerChoice`], once the first generation has been replaced.
 const CURRENT_GENERATION_KEY: &[u8] = b"timestamps/generation";
 
-/// A set of servers. A server is a node with a specific store, because a different store does not have its clock.
+/// A set of servers. A server is identified by its node and its store ID, because a replaced store does not contain the
+/// server's clock.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ServerSet {
     pub(super) lanes: Lanes,
@@ -160,7 +163,7 @@ impl<N: NodeCaller> Chooser<'_, N> {
         if remaining.iter().filter(|node| new.stores.contains_key(node)).count() < needed {
             return Err(too_few());
         }
-        // A removed server that is still running is sealed too, but its response is not required.
+        // Also seal a server that was removed but is still running. Its response is not required.
         let request = || TimestampRequest::Seal { generation: old.generation.number };
         let seal = async |node: &NodeId| Some((*node, self.nodes.call_node(*node, request()).await.ok()?));
         let bounds: BTreeMap<NodeId, Timestamp> =

@@ -193,8 +193,8 @@ impl ClusterTimestamps {
         };
         let (generation, is_outdated) = (choice.generation.number, is_coordinator && choice.is_outdated(consensus));
         let current = self.adopt(choice)?;
-        // A sealed server requests one too, in case the coordinator that sealed it failed before storing the next
-        // choice.
+        // A sealed server also requests a new choice, in case the coordinator that sealed it failed before storing the
+        // next one.
         if is_outdated || (current.generation().number == generation && current.has_stopped_serving()) {
             match self.coordinator() {
                 Some(node) => self.call(node, &TimestampRequest::Replace { generation }, CHOICE_TIMEOUT).await?,

@@ -3,11 +3,12 @@
 //!
 //! # Choice of servers
 //!
-//! The protocol requires a fixed set of servers, the [`Lanes`]. Each server stores the set with its limit and each
-//! request includes it, so a node with the wrong set gets no timestamps instead of wrong ones. To change the set, the
-//! coordinator ends one generation of the protocol and starts the next (`choice.rs`).
+//! The protocol requires a fixed list of servers ([`Lanes`]). Each server stores the list together with its *limit*, a
+//! durable upper bound on its clock. Each request includes the list, so a node with the wrong list gets no timestamps
+//! instead of wrong ones. To change the list, the coordinator ends one generation of the protocol and starts the next
+//! (`choice.rs`).
 //!
-//! Invariant: a node sends a reply only after a limit above it is durable there.
+//! Invariant: a server replies with a clock value only after it has durably stored a limit above that value.
 
 mod choice;
 mod client;
@@ -108,10 +109,10 @@ pub struct Timestamps {
 }
 
 impl Timestamps {
-    /// Starts the client, and also a server if this node is in `lanes`. Requires a tokio runtime.
+    /// Starts the client, and also a server if this node is in the server list. Requires a tokio runtime.
     ///
     /// # Errors
-    /// Returns `CantChangeParameter` if this node was a server in a different set. Also returns the store's errors.
+    /// Returns `CantChangeParameter` if this node was a server in a different list. Also returns the store's errors.
     pub fn begin(
         options: Options,
         store: &Arc<Store>,
@@ -167,7 +168,7 @@ impl Timestamps {
         self.client.next().await
     }
 
-    /// Handles a request from a client whose set of servers is `lanes`.
+    /// Handles a request from a client, after checking that the client uses the same server list.
     async fn tick(&self, generation: u64, lanes: &Lanes, request: Request) -> Result<Bytes> {
         let server = self.server_of(generation)?;
         if *lanes != self.router.lanes {
@@ -191,7 +192,7 @@ impl RpcHandler for Timestamps {
 
 impl fmt::Debug for Timestamps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Timestamps").field("lanes", &self.router.lanes).finish_non_exhaustive()
+        f.debug_struct("Timestamps").field("server_list", &self.router.lanes).finish_non_exhaustive()
     }
 }
 

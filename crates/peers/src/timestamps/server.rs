@@ -107,7 +107,8 @@ impl Server {
 
     pub(super) async fn handle_request(&self, request: Request) -> Result<Reply> {
         let reply = self.advance(request).await?;
-        // Check this last, so that any reply that passes is below a limit that was stored before `seal` reads it.
+        // Check the seal after obtaining the reply. Any reply that passes the check is then below a limit that was
+        // stored before `seal` reads the limit.
         if self.is_sealed() {
             return Err(Error::new(ErrorKind::SiteUnavailable, "the timestamp servers are being replaced"));
         }
@@ -162,7 +163,7 @@ impl Server {
         let mut state = self.state.lock();
         let waits = |(waiter, request): &(SessionId, oneshot::Sender<_>)| *waiter == session && !request.is_closed();
         if let Some((_, request)) = state.waiting.iter().position(waits).and_then(|at| state.waiting.remove(at)) {
-            // Values that are never used do no harm.
+            // The requester may have timed out. An unused clock value is harmless.
             let _ = request.send(reply);
         }
     }

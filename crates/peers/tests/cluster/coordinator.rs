@@ -92,8 +92,8 @@ impl Cluster {
 
 type Watched = Arc<Mutex<Vec<(u16, Arc<Coordination>)>>>;
 
-/// Continuously polls all nodes for the coordinator role. Killed nodes are included, because they could equally be
-/// paused.
+/// Continuously polls all nodes for the coordinator role. Killed nodes are included, because their peers cannot
+/// distinguish them from paused nodes.
 struct Observer {
     watched: Watched,
     stopped: Arc<AtomicBool>,
@@ -157,7 +157,7 @@ fn paused_coordinator_loses_role_before_resuming() -> TestResult {
     let stopped = &cluster.nodes[&first];
     let resume = stopped.process.pause()?;
     eventually("another node is the coordinator", || cluster.holder().is_some_and(|node| node != first))?;
-    // None of the node's tasks has run since the pause, but the lease check reads the clock.
+    // None of the node's tasks has run since the pause, but the lease check reads the clock and so detects the expiry.
     assert_eq!(stopped.coordination.held_epoch(), None);
     drop(resume);
     cluster.wait_for_coordinator("the old coordinator follows the new one", |node| node != first)?;

@@ -12,7 +12,7 @@ fn view(at: &Process, node: u16) -> Option<View> {
     at.members.views().into_iter().find(|view| view.node == NodeId(node))
 }
 
-/// Returns true if every node in `at` has the given state for the incarnation.
+/// Returns true if every one of the given nodes reports `state` for the incarnation.
 fn all_see<'a>(at: impl IntoIterator<Item = &'a Process>, incarnation: Incarnation, state: State) -> bool {
     at.into_iter()
         .all(|at| view(at, incarnation.node.0).is_some_and(|view| (view.state, view.run) == (state, incarnation.run)))

@@ -1,4 +1,4 @@
-//! Timestamps stay available, unique and ordered while a cluster grows, shrinks and loses disks.
+//! Tests that timestamps stay available, unique and ordered while a cluster grows, shrinks and loses disks.
 
 use super::process::{CLUSTER, Process, address};
 use super::{TestResult, eventually};
@@ -67,7 +67,8 @@ impl Node {
         Ok(issued)
     }
 
-    /// Waits until this node's replica has a different choice of servers than `before`.
+    /// Waits until the generation of timestamp servers in this node's metadata replica differs from `before`, and
+    /// returns the new one.
     fn wait_for_other_servers(&self, before: Option<&[u8]>) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
         let current = || self.consensus.value(b"timestamps/generation");
         eventually("the servers are replaced", || current().as_deref() != before)?;

@@ -1,4 +1,4 @@
-//! An in-process test cluster of replicas with their own stores, on a network that can be partitioned.
+//! An in-process test cluster of Raft nodes with their own stores, on a network that can be partitioned.
 
 use atoll_adapters::transport::memory::Network;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
@@ -113,7 +113,7 @@ impl Cluster {
         leader.ok_or_else(|| Error::internal("the leader was found above"))
     }
 
-    /// Makes a node the coordinator in a new epoch.
+    /// Makes a node the coordinator in a new epoch, and returns its metadata site.
     pub async fn coordinate(&self, node: u16) -> Result<Arc<dyn Site>> {
         let consensus = self.node(node);
         loop {

@@ -34,7 +34,7 @@ fn address(node: u16) -> String {
     format!("node{node}:1")
 }
 
-/// Opens a store, retrying while tasks of its previous owner still hold it.
+/// Opens a store, retrying while tasks of its previous owner still hold the lock.
 async fn open(dir: &Path) -> Result<Arc<Store>> {
     let until = Instant::now() + Duration::from_secs(60);
     loop {
@@ -111,7 +111,7 @@ fn commits(journal: &[u8], from: usize) -> Vec<usize> {
     (from..=journal.len()).filter(|end| *end == from || journal[..*end].ends_with(COMMIT_TRAILER)).collect()
 }
 
-/// Copies a data directory and replaces its journal.
+/// Copies a data directory, and replaces the copy's journal with `bytes`.
 fn copy(from: &Path, bytes: &[u8]) -> io::Result<TempDir> {
     fn all(from: &Path, to: &Path) -> io::Result<()> {
         fs::create_dir_all(to)?;
@@ -160,7 +160,7 @@ async fn recovers_from_power_failure_during_snapshot_install() -> TestResult {
             put(&metadata, "small", vec![n as u8]).await?;
         }
         let three = start(&network, 3, dirs[2].path()).await?;
-        // The node may need a message from the leader before it detects that it is behind.
+        // The node may need a message from the leader before it detects that its log is outdated.
         let until = Instant::now() + Duration::from_secs(3);
         while steps.len() < 3 && Instant::now() < until {
             three.consensus.wait_until_caught_up().await?;

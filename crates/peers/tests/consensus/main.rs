@@ -118,7 +118,7 @@ async fn lost_responses_do_not_duplicate_or_drop_writes() -> TestResult {
         }
     });
     for n in 0..60u32 {
-        // An earlier write that was applied again would be visible here.
+        // If an earlier write were applied twice, this read would return an old value.
         let last = get(&metadata, "last").await?;
         assert_eq!(last, n.checked_sub(1).map(|last| last.to_string()));
         put(&metadata, "last", &n.to_string()).await?;
@@ -180,7 +180,8 @@ async fn members_can_be_removed_and_rejoin_with_empty_disk() -> TestResult {
     cluster.start(3).await?.join(&[address(2)]).await?;
     eventually("there are three members", || ids(&cluster) == [1, 2, 3]).await?;
 
-    // A member that loses its disk without being removed has lost what it acknowledged, and must also rejoin.
+    // A member that loses its disk without being removed no longer has the entries that it acknowledged, so it must
+    // also rejoin.
     cluster.kill(2).await?;
     cluster.wipe(2);
     cluster.start(2).await?.join(&[address(3), address(1)]).await?;
@@ -268,7 +269,7 @@ async fn check_cluster_rejects_addresses_of_another_cluster() -> TestResult {
     Ok(())
 }
 
-/// Every node can commit in an epoch until it is fenced.
+/// Every node can commit metadata in an epoch until the node is fenced.
 #[tokio::test(flavor = "multi_thread")]
 async fn fenced_node_cannot_commit() -> TestResult {
     let cluster = Cluster::of(3).await?;

@@ -41,7 +41,7 @@ pub trait SiteInfo: Send + Sync {
     async fn site_tables(&self, site: SiteId, schema: &str) -> Result<Vec<SiteTable>>;
 }
 
-/// Sequence values and hidden row ids, for DML and the sequence functions.
+/// The allocator of sequence values and hidden row IDs, for DML and the sequence functions.
 #[dyn_async]
 pub trait SequenceAllocator: Send + Sync {
     /// Allocates `count` values of a sequence, `increment` apart, and returns the first. Values are never reused, even
@@ -85,10 +85,12 @@ pub trait AdvisoryLocks: Send + Sync {
 /// Administrative commands that move, repair and verify data.
 #[dyn_async]
 pub trait Maintenance: Send + Sync {
-    /// Moves a fragment, with those that correspond to it, to another site while it is used. What was begun goes on without the caller.
+    /// Moves a fragment and its co-located fragments to another site while they remain in use. Once started, the move
+    /// continues even if the caller disconnects.
     ///
     /// # Errors
-    /// Those of [`Catalog::apply`](atoll_model::Catalog::apply); what ended the move, if it is waited for.
+    /// Any error from [`Catalog::apply`](atoll_model::Catalog::apply), or, if the call waits, the error that ended the
+    /// move.
     async fn move_fragment(&self, request: MoveRequest) -> Result<()>;
 
     /// Cancels a move and drops the new replica.
@@ -112,8 +114,8 @@ pub trait Maintenance: Send + Sync {
     /// - `SiteUnavailable` if the node is unreachable or the operation times out.
     async fn add_node(&self, address: &str) -> Result<()>;
 
-    /// Moves fragments between embedded sites until the nodes are roughly balanced or the leaving node is empty. Once
-    /// started, it continues even if the caller goes away.
+    /// Moves fragments between embedded sites until the nodes are roughly balanced or the drained node is empty. Once
+    /// started, rebalancing continues even if the caller disconnects.
     ///
     /// # Errors
     /// `UndefinedObject` if the node does not exist, `NotInPrerequisiteState` if its fragments cannot be placed

@@ -97,7 +97,7 @@ pub trait Transaction: Send + Sync {
     async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>>;
 
     /// Like [`Transaction::get`], for the only row that the statement reads, so its snapshot need not be consistent
-    /// with other reads. Columns whose positions are not in `wanted` may be returned as NULL.
+    /// with other reads. Columns whose positions are not in `projection` may be returned as NULL.
     ///
     /// # Errors
     /// As above.
@@ -129,8 +129,9 @@ pub trait Transaction: Send + Sync {
 
     /// Returns the versions of `fragments` in the statement's snapshot. Equal versions imply equal rows.
     ///
-    /// Requires a `ReadCommitted` transaction that has written nothing and has called [`Transaction::start_recording_reads`].
-    /// Returns `None` if a version is unknown, for example because a fragment may be changing concurrently.
+    /// Requires a `ReadCommitted` transaction that has written nothing and has called
+    /// [`Transaction::start_recording_reads`]. Returns `None` if a version is unknown, for example because a fragment
+    /// may be changing concurrently.
     ///
     /// # Errors
     /// Any error from the sites.
@@ -174,8 +175,9 @@ pub trait Transaction: Send + Sync {
     /// `UniqueViolation`, `ForeignKeyViolation`, `CheckViolation` (no fragment), `ReadOnlyTransaction`, `OutOfMemory`.
     async fn write(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()>;
 
-    /// The site that was down when a call failed, if its copies are being set aside for that: the transaction succeeds
-    /// if it is run again after [`Maintenance::wait_until_marked_stale`](super::Maintenance::wait_until_marked_stale).
+    /// Returns the unavailable site that caused a call to fail, if its replicas are being marked stale as a result. The
+    /// transaction can then be retried after
+    /// [`Maintenance::wait_until_marked_stale`](super::Maintenance::wait_until_marked_stale).
     fn failed_replica_site(&self) -> Option<SiteId>;
 
     /// Updates the row with `key` in a single request to its site. `set` pairs column positions with expressions over

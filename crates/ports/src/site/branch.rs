@@ -205,7 +205,7 @@ pub trait Branch: Send + Sync {
     /// As `apply`, or a `UniqueViolation` of [`REQUEST_CONSTRAINT`](atoll_model::leaderless::REQUEST_CONSTRAINT) if
     /// another transaction has executed the request.
     async fn apply_once(&self, at: &Replica, _changes: Vec<RowChange>, _request: &str) -> Result<()> {
-        Err(Error::unsupported(format!("request ids are not supported by this replica of table \"{}\"", at.table.name)))
+        Err(Error::unsupported(format!("request IDs are not supported by this replica of table \"{}\"", at.table.name)))
     }
 
     /// Updates the row with `key` in one request instead of [`Branch::lock`] followed by [`Branch::apply`]. Returns

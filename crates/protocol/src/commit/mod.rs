@@ -108,10 +108,10 @@ pub enum Effect {
     /// Commit the branch without preparing it. Responses: `Committed`, `Rejected` or `Lost`. After a timeout, the
     /// branch's connection must not be reused.
     CommitOnePhase(ParticipantId),
-    /// Request permission to start the second phase at these participants. Response: `AdmissionPermit`.
+    /// Request permission to start the second phase at these participants. Response: [`Input::Admitted`].
     Enter(Vec<ParticipantId>),
-    /// Record the decision durably, atomically with the commit of the last agent if there is one. Responses: `LoggedEntry`,
-    /// `LogRejected` or `LogLost`.
+    /// Record the decision durably, atomically with the commit of the last agent if there is one. Responses:
+    /// [`Input::Logged`], `LogRejected` or `LogLost`.
     Log {
         /// The decision record.
         decision: Decision,
@@ -179,7 +179,7 @@ enum Phase {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Branch {
-    /// The commit of this branch is the decision.
+    /// The branch of the only writer or of the last agent. Its commit decides the transaction.
     Deciding,
     /// An end request is in flight.
     Ending,

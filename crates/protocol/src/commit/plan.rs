@@ -5,13 +5,13 @@ use atoll_model::ParticipantId;
 /// The kind of access that a transaction performed at a participant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BranchAccess {
-    /// Only reads, and no write elsewhere depends on locks held there. The branch is released immediately.
+    /// The branch only read, and no write at another participant depends on its locks. It is released immediately.
     Read,
-    /// Only reads, but the engine may detect a serialization failure when the branch ends, as PostgreSQL does under
+    /// The branch only read, but the engine may detect a serialization failure when it ends, as PostgreSQL does under
     /// `SERIALIZABLE`. Ending the branch is its vote.
     ValidatedRead,
-    /// Writes, or locks that writes elsewhere depend on, such as the lock on a parent row. These must last until the
-    /// decision, even across a crash.
+    /// The branch wrote, or holds locks that writes at other participants depend on, such as the lock on a parent row.
+    /// Its writes and locks must last until the decision, even across a crash.
     Wrote,
 }
 

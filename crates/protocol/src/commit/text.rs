@@ -57,17 +57,17 @@ impl fmt::Display for Effect {
                 with.map_or(Ok(()), |p| write!(f, " with the branch at {p}"))?;
                 decision.ledger.map_or(Ok(()), |p| write!(f, ", in the ledger of {p}"))
             }
-            Effect::QueryLog(_) => write!(f, "ask log"),
+            Effect::QueryLog(_) => write!(f, "query log"),
             Effect::Commit(p) => write!(f, "commit {p}"),
             Effect::Abort(p) => write!(f, "abort {p}"),
             Effect::Applied(p) => write!(f, "applied {p}"),
             Effect::Withdraw => write!(f, "withdraw"),
-            Effect::Respond(Ok(committed)) if committed.pending.is_empty() => write!(f, "answer committed"),
-            Effect::Respond(Ok(committed)) => write!(f, "answer committed, pending at {}", list(&committed.pending)),
-            Effect::Respond(Err(error)) => write!(f, "answer {} {error}", error.kind().sqlstate()),
-            Effect::ResolvedExternally(p) => write!(f, "finished elsewhere {p}"),
+            Effect::Respond(Ok(committed)) if committed.pending.is_empty() => write!(f, "respond committed"),
+            Effect::Respond(Ok(committed)) => write!(f, "respond committed, pending at {}", list(&committed.pending)),
+            Effect::Respond(Err(error)) => write!(f, "respond {} {error}", error.kind().sqlstate()),
+            Effect::ResolvedExternally(p) => write!(f, "resolved externally {p}"),
             Effect::Sweep(p) => write!(f, "sweep {p}"),
-            Effect::DeleteDecision(_) => write!(f, "forget"),
+            Effect::DeleteDecision(_) => write!(f, "delete decision"),
             Effect::Done => write!(f, "done"),
         }
     }

@@ -162,7 +162,8 @@ pub enum Input {
     Tick,
     /// This node applied a change of the register to the given value.
     Applied(Register),
-    /// Like `Applied`, for a change that reached this node the given duration ago. It was proposed before that time.
+    /// Like `Applied`, but the change reached this node the given duration ago. The change was proposed before that
+    /// time.
     AppliedLate(Register, Duration),
     /// The response to [`Effect::Nominate`].
     Nominated {
@@ -229,7 +230,7 @@ pub struct Holder {
     applied: Time,
     /// The expiry of this node's lease.
     lease: Option<Time>,
-    /// The time until which nodes authorized by earlier holders may still act.
+    /// The end of the grace period, during which nodes authorized by earlier holders may still act.
     grace: Time,
     /// The epoch in which this node's lease expired or its work was interrupted. The node never resumes that epoch,
     /// because work authorized in it may still be in flight.
@@ -297,8 +298,8 @@ impl Holder {
         self.expire(now, &mut out);
         match input {
             Input::Tick => {}
-            Input::Applied(register) => self.applied(now, Duration::ZERO, register, &mut out),
-            Input::AppliedLate(register, age) => self.applied(now, age, register, &mut out),
+            Input::Applied(register) => self.on_applied(now, Duration::ZERO, register, &mut out),
+            Input::AppliedLate(register, age) => self.on_applied(now, age, register, &mut out),
             Input::Nominated { request_id, nominee, candidacy_delay } => {
                 self.nominated(now, request_id, nominee, candidacy_delay);
             }
@@ -374,7 +375,7 @@ impl Holder {
         }
     }
 
-    fn applied(&mut self, now: Time, age: Duration, register: Register, out: &mut Vec<Effect>) {
+    fn on_applied(&mut self, now: Time, age: Duration, register: Register, out: &mut Vec<Effect>) {
         if self.register.is_some_and(|current| !register.is_later_than(&current)) {
             return;
         }

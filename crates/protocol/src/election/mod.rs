@@ -43,7 +43,7 @@ impl Fence {
     /// resource that it will read or change, and again with each change.
     ///
     /// # Errors
-    /// Fails if a newer epoch has been admitted. The caller must then change nothing.
+    /// Fails if a newer epoch has been admitted. The caller must then not execute the request.
     pub fn admit(&mut self, epoch: u64) -> Result<(), Fenced> {
         if epoch < self.newest {
             return Err(Fenced { requested: epoch, newest: self.newest });

@@ -2,9 +2,9 @@
 //!
 //! | policy | nominates the eligible node with | the current holder |
 //! |---|---|---|
-//! | `raft` | the shortest random timeout (Ongaro, Ousterhout, *In Search of an Understandable Consensus Algorithm*, 2014, section 5.2) | stays |
+//! | `raft` | the shortest random timeout (Ongaro, Ousterhout, *In Search of an Understandable Consensus Algorithm*, 2014, section 5.2) | keeps the role |
 //! | `bully` | the highest ID (Garcia-Molina, *Elections in a Distributed Computing System*, 1982) | yields to a higher ID |
-//! | `seer` | the lowest predicted mean commit delay (based on *SEER: Performance-Aware Leader Election in Single-Leader Consensus*, arXiv 2104.01355) | stays unless another node is better by a margin |
+//! | `seer` | the lowest predicted mean commit delay (based on *SEER: Performance-Aware Leader Election in Single-Leader Consensus*, arXiv 2104.01355) | keeps the role unless another node is better by a margin |
 //!
 //! For a quorum of q, the predicted delay is the later of two times: when the (q−1)-th fastest other node has received,
 //! applied and acknowledged an entry, and when the candidate has applied it. The apply time grows with load as in a

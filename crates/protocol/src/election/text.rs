@@ -23,12 +23,12 @@ impl fmt::Display for Position {
 impl fmt::Display for Score {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Score::Timeout(timeout) => write!(f, "time-out {timeout:?}"),
+            Score::Timeout(timeout) => write!(f, "timeout {timeout:?}"),
             Score::Id(node) => write!(f, "id {node}"),
             Score::Delay { commit, crashes } => write!(f, "commits after {commit:?}, crashes add {crashes:?}"),
             Score::NotAlive(state) => write!(f, "is {state}"),
-            Score::OutOfDate { latest } => write!(f, "is not up to date: others are at {latest}"),
-            Score::PassedOver => f.write_str("was nominated and did not take it"),
+            Score::OutOfDate { latest } => write!(f, "is out of date: the latest log position is {latest}"),
+            Score::PassedOver => f.write_str("was nominated but did not take over"),
         }
     }
 }
@@ -37,9 +37,9 @@ impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Outcome::Nominated(node) => write!(f, "{node} is nominated"),
-            Outcome::Stays(node) => write!(f, "{node} stays"),
-            Outcome::TooFew { alive, quorum } => write!(f, "nobody: {alive} alive, {quorum} needed"),
-            Outcome::Nobody => f.write_str("nobody: no candidate may be"),
+            Outcome::Stays(node) => write!(f, "{node} keeps the role"),
+            Outcome::TooFew { alive, quorum } => write!(f, "no quorum: {alive} alive, {quorum} needed"),
+            Outcome::Nobody => f.write_str("no eligible candidate"),
         }
     }
 }
@@ -69,7 +69,7 @@ impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.expected {
             Some(expected) => write!(f, "{} in place of {expected}", self.value),
-            None => write!(f, "{}, the first", self.value),
+            None => write!(f, "{} as the initial value", self.value),
         }
     }
 }
@@ -81,13 +81,13 @@ impl fmt::Display for Effect {
             Effect::Begin { epoch } => write!(f, "begin epoch {epoch}"),
             Effect::Stop { epoch } => write!(f, "stop epoch {epoch}"),
             Effect::Nominate { request_id, excluded } if excluded.is_empty() => {
-                write!(f, "question {request_id}: nominate")
+                write!(f, "request {request_id}: nominate")
             }
             Effect::Nominate { request_id, excluded } => {
                 let excluded: Vec<String> = excluded.iter().map(ToString::to_string).collect();
-                write!(f, "question {request_id}: nominate without {}", excluded.join(", "))
+                write!(f, "request {request_id}: nominate without {}", excluded.join(", "))
             }
-            Effect::CatchUp(run) => write!(f, "have {}-{} catch up", run.node, run.run),
+            Effect::CatchUp(run) => write!(f, "catch up {}-{}", run.node, run.run),
             Effect::HandOverFailed(run) => write!(f, "{}-{} did not catch up", run.node, run.run),
         }
     }

@@ -2,11 +2,13 @@
 //!
 //! For each member, the caller gets the [next request](Driver::next_request), executes it and [reports the
 //! response](Driver::handle_response). Each member has at most one request in flight. The driver does not hold batch
-//! contents. The caller must retain proposed batches until they are committed, because no member may have them yet.
+//! contents. The caller must retain proposed batches until they are committed, because they may not be stored on any
+//! member yet.
 //!
 //! Invariants:
 //! - Only batches of the current epoch are committed by counting acknowledgements, and only voters count.
-//! - No member is asked to trim batches that it, or a member that is still waited for, needs.
+//! - A member never trims batches that it still needs. It also retains the batches that lagging members need, until
+//!   those batches expire.
 //! - A failed request is always followed by a seal.
 //! - A voter is rebuilt only if the next driver can start without it, or if this driver cannot commit otherwise.
 
@@ -92,8 +94,8 @@ enum Stage {
     /// A request failed, and the member has not been sealed again.
     Failed,
     Sealed(MemberLog),
-    /// The member's log is a prefix of the driver's. Once a learner reaches `admission`, it has every batch that it may
-    /// have acknowledged earlier.
+    /// The member's log is a prefix of the driver's. A learner becomes a voter once it has stored the batch
+    /// `admission`, because it then has every batch that it may have acknowledged earlier.
     Aligned {
         admission: Index,
     },
@@ -178,7 +180,7 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Creates a driver that starts with the `stored` configuration and changes to the `wanted` one.
+    /// Creates a driver that starts with the `stored` configuration and changes to the `target` one.
     pub fn new(epoch: Epoch, stored: QuorumConfig, wanted: QuorumConfig) -> Driver {
         let members = stored.members.union(&wanted.members).map(|member| (*member, Progress::default())).collect();
         let change = (wanted != stored).then_some(ConfigChange { next: wanted, joint_from: None });
@@ -294,8 +296,8 @@ impl Driver {
                 progress.checkpoint = progress.checkpoint.min(member_log.last).max(member_log.trimmed);
                 progress.stage = Stage::Sealed(member_log);
             }
-            // This also applies before a `Rebuild`, because only a seal prevents the failed request from executing
-            // after the rebuild.
+            // This also applies to a member that is scheduled for a rebuild. Only a seal prevents the failed request
+            // from executing after the rebuild.
             (_, MemberResponse::Failed) => progress.stage = Stage::Failed,
             // A rebuild was scheduled while the request was in flight.
             (Request::Align { .. } | Request::Append { .. } | Request::Trim(_) | Request::Admit, _)
@@ -325,8 +327,8 @@ impl Driver {
         }
     }
 
-    /// Marks a member whose rows do not match the log as [diverged](Progress::diverged). It is rebuilt as soon as the
-    /// group can spare it.
+    /// Marks a member whose rows do not match the log as [diverged](Progress::diverged). The member is rebuilt as soon
+    /// as the other members form the required quorums without it.
     pub fn mark_diverged(&mut self, member: SiteId) {
         if let Some(progress) = self.members.get_mut(&member).filter(|progress| progress.role != MemberRole::Blank) {
             progress.diverged = true;
@@ -334,7 +336,8 @@ impl Driver {
         }
     }
 
-    /// Starts to rebuild a member. Returns false, and changes nothing, if it is down or the group cannot spare it now.
+    /// Starts to rebuild a member. Returns false, and changes nothing, if the member is down or is currently needed for
+    /// a quorum.
     pub fn rebuild(&mut self, member: SiteId) -> bool {
         let Some(progress) = self.members.get_mut(&member) else { return false };
         if progress.is_rebuilding() {

@@ -1,17 +1,17 @@
 //! The replicated log of a replica group. One *driver* orders batches, and the *members* store them.
 //!
 //! Members may be stock database servers, so they run no Atoll code. They are the acceptors of Multi-Paxos, and the
-//! driver is the proposer. Quorums are flexible (Howard, Malkhi, Spiegelman, *Flexible Paxos*, 2016): committing a
-//! batch requires t + 1 members, and starting a new driver requires n − t. Logs are compared by the epochs of their
-//! batches, as in Raft (Ongaro, Ousterhout, 2014, section 5.4). An epoch history identifies the point where two logs
-//! diverge (Kafka, KIP-101).
+//! driver is the proposer. A group has n members and tolerates t failures. Quorums are flexible (Howard, Malkhi,
+//! Spiegelman, *Flexible Paxos*, 2016): committing a batch requires t + 1 members, and starting a new driver requires n
+//! − t. Logs are compared by the epochs of their batches, as in Raft (Ongaro, Ousterhout, 2014, section 5.4). An epoch
+//! history identifies the point where two logs diverge (Kafka, KIP-101).
 //!
 //! | step of a new [`Driver`] | [`Request`] |
 //! |---|---|
 //! | members promise to reject older epochs | `Seal` |
 //! | the driver adopts the latest log among n − t sealed voters | |
 //! | each member drops the batches that are not in that log | `Align` |
-//! | each member receives its missing batches, then new ones | `AppendId` |
+//! | each member receives its missing batches, then new ones | `Append` |
 //! | t + 1 voters store the first batch of the new epoch, which also commits all earlier batches | |
 //!
 //! The [`QuorumConfig`] is changed as in Vertical Paxos (Lamport, Malkhi, Zhou, 2009). The configuration that the next

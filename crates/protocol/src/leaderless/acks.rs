@@ -1,6 +1,7 @@
 //! Tracks which sites a write is sent to and whether it has reached its quorum.
 //!
-//! Invariant: each site counts once, and a stand-in counts only in place of a failed replica.
+//! Invariant: each site counts once. A stand-in (the target of a hinted handoff) counts only in place of a failed
+//! replica.
 
 use atoll_model::SiteId;
 
@@ -18,8 +19,8 @@ pub struct Acks {
 }
 
 impl Acks {
-    /// Starts tracking a write at `origin`. `replicas` lists the other replicas and whether each is reachable. `spare`
-    /// lists the reachable sites that may act as stand-ins, which are used from last to first.
+    /// Starts tracking a write at `origin`. `replicas` lists the other replicas and whether each is reachable.
+    /// `stand_in_candidates` lists the reachable sites that may act as stand-ins, which are used from last to first.
     pub fn new(quorum: usize, origin: SiteId, replicas: &[(SiteId, bool)], spare: Vec<SiteId>) -> Acks {
         let of =
             |reached: bool| replicas.iter().filter(move |(_, reachable)| *reachable == reached).map(|(site, _)| *site);

@@ -35,7 +35,7 @@ pub struct PeerReplica {
 pub enum SyncAction {
     /// Request a transfer from a site.
     Pull(SiteId, TransferRequest),
-    /// Mark this replica void, because a peer has commits of this site that this replica has lost.
+    /// Mark this replica invalid, because a peer has commits of this site that this replica has lost.
     MarkVoid,
     /// Discard this stand-in, which is no longer needed.
     Discard,

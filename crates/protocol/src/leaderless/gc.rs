@@ -1,12 +1,12 @@
 //! Determines what a replica may garbage-collect.
 //!
-//! The log is needed until all replicas have it. A replica that is unavailable for too long receives a full transfer
-//! instead. A tombstone is needed until its deletion is *causally stable* (Baquero, Almeida, Shoker, 2014): every
-//! replica has the deletion, and this replica has everything that the others wrote before they received it. Elapsed
-//! time alone never allows purging a tombstone.
+//! A log entry is needed until all replicas have it. A replica that is unavailable for too long receives a full
+//! transfer instead. A tombstone is needed until its deletion is *causally stable* (Baquero, Almeida, Shoker, 2014):
+//! every replica has the deletion, and this replica has everything that the others wrote before they received it.
+//! Elapsed time alone never allows purging a tombstone.
 //!
-//! Invariant: a purgeable tombstone is unchanged since a checkpoint for which both conditions were later observed, in
-//! that order.
+//! Invariant: a tombstone is purgeable only if it has not changed since a checkpoint, and both conditions were observed
+//! for that checkpoint, in that order.
 
 use super::{AllocationStatus, PeerReplica};
 use atoll_model::SiteId;
@@ -38,8 +38,8 @@ struct StabilityCheckpoint {
 }
 
 impl GcTracker {
-    /// Returns what the replica at `site` may garbage-collect, given its state at store timestamp `at` and the states
-    /// of its peers.
+    /// Returns what the replica at `site` may garbage-collect, given its state at the store timestamp `timestamp` and
+    /// the states of its peers.
     pub fn step(&mut self, site: SiteId, local: &ReplicaProgress, at: u64, peers: &[PeerReplica]) -> GcBounds {
         let replicas = || peers.iter().filter(|peer| peer.status != AllocationStatus::Unallocated);
         let clocks: Vec<Clock> =

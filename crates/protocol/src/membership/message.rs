@@ -36,8 +36,8 @@ pub enum State {
 /// A claim about the state of a node. The greater claim wins.
 ///
 /// Claims are ordered by incarnation, then by whether the node has left, then by refutation count, then by severity.
-/// Together, `run` and `refutation` correspond to SWIM's incarnation number (Das, Gupta, Motivala, *SWIM*, DSN 2002,
-/// section 4.2).
+/// Together, `incarnation` and `refutation` correspond to SWIM's incarnation number (Das, Gupta, Motivala, *SWIM*, DSN
+/// 2002, section 4.2).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Claim {
     // The derived order compares the fields in this order.
@@ -81,7 +81,7 @@ impl Claim {
     }
 
     /// Returns this claim with a different observed liveness.
-    pub(super) fn seen(self, seen: Liveness) -> Claim {
+    pub(super) fn with_liveness(self, seen: Liveness) -> Claim {
         Claim { seen, ..self }
     }
 }
@@ -190,7 +190,7 @@ pub struct Heartbeat {
 #[serde(rename_all = "snake_case")]
 pub enum RejectReason {
     /// The nodes belong to different clusters.
-    #[error("cluster ID {theirs:016x} does not match {ours:016x}: the address belongs to another cluster")]
+    #[error("cluster ID {remote:016x} does not match {local:016x}: the address belongs to another cluster")]
     Cluster {
         /// The cluster of the rejecting node.
         ours: u64,
@@ -200,7 +200,7 @@ pub enum RejectReason {
     /// The nodes have incompatible message versions.
     #[error(
         "message version {} is not supported by a node with versions {} to {}: upgrade one version at a time",
-        theirs.newest, ours.oldest, ours.newest
+        remote.newest, local.oldest, local.newest
     )]
     Version {
         /// The versions of the rejecting node.
@@ -217,7 +217,9 @@ pub enum RejectReason {
         address: Address,
     },
     /// A later incarnation of the node exists.
-    #[error("superseded by incarnation {run} of node {node}: the process is outdated or was restored from a backup")]
+    #[error(
+        "superseded by incarnation {incarnation} of node {node}: the process is outdated or was restored from a backup"
+    )]
     Superseded {
         /// The node.
         node: NodeId,
@@ -225,7 +227,7 @@ pub enum RejectReason {
         run: u32,
     },
     /// This incarnation has left or was removed.
-    #[error("incarnation {run} of node {node} has left the cluster: restart the node to rejoin")]
+    #[error("incarnation {incarnation} of node {node} has left the cluster: restart the node to rejoin")]
     Left {
         /// The node.
         node: NodeId,
@@ -233,13 +235,13 @@ pub enum RejectReason {
         run: u32,
     },
     /// The cluster has the maximum number of nodes.
-    #[error("cluster has reached the maximum number of nodes ({most}), including nodes that have left")]
+    #[error("cluster has reached the maximum number of nodes ({max_nodes}), including nodes that have left")]
     Full {
         /// The maximum number of nodes.
         most: usize,
     },
     /// The sender's address is too long.
-    #[error("address is too long ({bytes} bytes, maximum {ADDRESS_BYTES})")]
+    #[error("address is too long ({bytes} bytes, maximum {MAX_ADDRESS_BYTES})")]
     Address {
         /// The length of the address.
         bytes: usize,
@@ -276,8 +278,8 @@ impl fmt::Display for Message {
             Body::Ping(heartbeat) => write!(f, "ping, {}{heartbeat}", self.from.claim),
             Body::Ack(heartbeat) => write!(f, "ack, {}{heartbeat}", self.from.claim),
             Body::Probe { target } => write!(f, "probe {target}"),
-            Body::Vouch { target, run } => write!(f, "vouch for {target}, run {run}"),
-            Body::Refused(reason) => write!(f, "refused: {reason}"),
+            Body::Vouch { target, run } => write!(f, "probe ack for {target}, incarnation {run}"),
+            Body::Refused(reason) => write!(f, "rejected: {reason}"),
         }
     }
 }

@@ -5,13 +5,14 @@
 //!   Das, Gupta, Motivala, *SWIM: Scalable Weakly-consistent Infection-style Process Group Membership Protocol*, DSN
 //!   2002). If no probe succeeds, the node is suspected and notified. If it does not refute the suspicion, it is marked
 //!   down. `options.rs` defines the timing.
-//! * Claims are piggybacked on heartbeats (`gossip.rs`). Of two claims about a node, the greater one wins ([`Claim`]).
-//!   A node that still receives a peer's messages does not accept a "suspect" or "down" claim about it. It forwards the
-//!   claim to that peer, whose refutation is a greater claim.
+//! * A [`Claim`] is a versioned statement that a node is alive, suspect, down or has left. Claims are piggybacked on
+//!   heartbeats (`gossip.rs`). Of two claims about a node, the greater one wins. A node that still receives a peer's
+//!   messages does not accept a "suspect" or "down" claim about it. It forwards the claim to that peer, whose
+//!   refutation is a greater claim.
 //! * A restarted node has a later incarnation, which supersedes all claims about earlier ones. An incarnation that has
 //!   left never returns.
-//! * A node that was itself paused ([`Effect::Paused`]) draws no conclusions from missed heartbeats, and restarts all
-//!   its timers.
+//! * A node that was itself paused ([`Effect::Paused`]) ignores the heartbeats that it missed, and restarts all its
+//!   timers.
 //! * Heartbeats are still sent to nodes that are down, so that the cluster reunites after a partition.
 //!
 //! The number of messages grows quadratically with the number of nodes. The design targets hundreds of nodes, and the
@@ -302,8 +303,8 @@ impl Membership {
             }
             Body::Ack(heartbeat) => {
                 let asked_by = heartbeat.asked_by;
-                // A peer that received the leave announcement echoes it, because gossip includes such claims about the
-                // receiver. Other acks respond to earlier pings.
+                // A peer that received the leave announcement echoes it, because gossip always includes the receiver's
+                // record if it is not marked alive. An ack without that record responds to an earlier ping.
                 let acknowledges_leave =
                     heartbeat.gossip.iter().take(MAX_UPDATES).any(|update| self.is_own_leave_record(&update.record));
                 self.handle_heartbeat(now, node, heartbeat, out);

@@ -7,11 +7,11 @@ impl fmt::Display for Effect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Effect::Send(to, message) => write!(f, "to {to}: {message}"),
-            Effect::Changed(run, state) => write!(f, "node {} (run {}) is {state}", run.node, run.run),
-            Effect::Rejected(node, address, reason) => write!(f, "refuse node {node} at {address}: {reason}"),
-            Effect::RejectedBy(node, address, reason) => write!(f, "refused by node {node} at {address}: {reason}"),
+            Effect::Changed(run, state) => write!(f, "node {} (incarnation {}) is {state}", run.node, run.run),
+            Effect::Rejected(node, address, reason) => write!(f, "reject node {node} at {address}: {reason}"),
+            Effect::RejectedBy(node, address, reason) => write!(f, "rejected by node {node} at {address}: {reason}"),
             Effect::Paused(late) => write!(f, "was paused for {late:?}"),
-            Effect::Terminated => f.write_str("over"),
+            Effect::Terminated => f.write_str("terminated"),
         }
     }
 }

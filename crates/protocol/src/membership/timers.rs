@@ -23,8 +23,8 @@ impl Membership {
         }
     }
 
-    /// Advances the clock and returns the current time. If this node was paused, resets all timers so that missed
-    /// heartbeats are not held against its peers.
+    /// Advances the clock and returns the current time. If this node was paused, resets all timers so that the
+    /// heartbeats that it missed do not cause it to suspect its peers.
     pub(super) fn advance_clock(&mut self, now: Time, out: &mut Vec<Effect>) -> Time {
         let now = now.max(self.now);
         self.now = now;
@@ -99,10 +99,10 @@ impl Membership {
             match (member.state(), member.detection) {
                 (State::Alive, DetectionState::Probing { connection_refused, .. }) => {
                     let seen = if connection_refused { Liveness::Down } else { Liveness::Suspect };
-                    self.adopt_local_claim(now, node, claim.seen(seen), out);
+                    self.adopt_local_claim(now, node, claim.with_liveness(seen), out);
                 }
                 (State::Alive, _) => self.start_probing(now, node, false, out),
-                _ => self.adopt_local_claim(now, node, claim.seen(Liveness::Down), out),
+                _ => self.adopt_local_claim(now, node, claim.with_liveness(Liveness::Down), out),
             }
         } else if member.next_probe_at(&self.options).is_some_and(|due| due <= now) {
             self.probe_member(now, node, out);

@@ -235,8 +235,10 @@ impl fmt::Display for Effect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Effect::Send(server, request) => write!(f, "to {server}: {request}"),
-            Effect::Respond(waiter, Ok(timestamp)) => write!(f, "answer {} {timestamp}", waiter.0),
-            Effect::Respond(waiter, Err(error)) => write!(f, "answer {} {} {error}", waiter.0, error.kind().sqlstate()),
+            Effect::Respond(waiter, Ok(timestamp)) => write!(f, "respond {} {timestamp}", waiter.0),
+            Effect::Respond(waiter, Err(error)) => {
+                write!(f, "respond {} {} {error}", waiter.0, error.kind().sqlstate())
+            }
         }
     }
 }

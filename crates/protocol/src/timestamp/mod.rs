@@ -2,30 +2,30 @@
 //! Oracle*, PVLDB 17(5), 2024).
 //!
 //! There are N = 2M−1 [`Server`]s, which never communicate with each other, and one [`Client`] on each node. Each
-//! server has a *clock*, which is a number that only increases. A client obtains timestamps in *sessions*. A session
-//! completes as long as any M servers respond.
+//! server has a *clock*, which is a number that only increases. A client obtains timestamps in *sessions*, each for a
+//! batch of local requests, its *waiters*. A session completes as long as any M servers respond.
 //!
 //! * `tick(t, n)` sets a server's clock to `max(clock, t) + n`. The server reserves the last n values for the session
-//!   and replies with the last one. It replies only once a *limit* at or above that value is durable, and restarts from
-//!   the limit after a crash.
+//!   and replies with the last one. It replies only once an upper bound at or above that value, its *limit*, is
+//!   durable. After a crash, it restarts from the limit.
 //! * For a session with n waiters, a client sends `tick(⊥, n)` to all servers. It tracks the largest reply ever
 //!   received from each server (the *cache*), and each server's smallest reply in this session. The M-th smallest of
 //!   the latter is the *candidate*. The session completes when M cached values are at or above the candidate. Servers
 //!   that are known to be behind it are sent `tick(candidate, n)`. Further replies can only lower the candidate, so two
 //!   replies from each of M servers are enough.
-//! * The value v of server i maps to the timestamp v·N + i. Each server thus has its own *lane* of timestamps,
-//!   timestamps are ordered by clock value, and the server number breaks ties. The k-th waiter of a session gets the
-//!   k-th of the n values that end at the candidate.
+//! * The value v of server i maps to the timestamp v·N + i. Servers thus issue disjoint timestamps, which are ordered
+//!   by clock value and then by server number. The k-th waiter of a session gets the k-th of the n values that end at
+//!   the candidate.
 //!
 //! If all N servers reply, M replies are at or above the M-th smallest, so a session takes one round trip to the
 //! slowest server. If some servers are down, it takes at most two round trips to the M-th fastest.
 //!
 //! # Guarantees
 //!
-//! **Uniqueness.** A value belongs to one lane and to one tick in it. That tick belongs to one session of one client
-//! incarnation ([`SessionId`]). A resent request is a separate tick. A session uses the values of a single reply and
-//! gives each waiter a different one. A restarted server continues above its limit, and therefore above every value
-//! that it has sent.
+//! **Uniqueness.** A timestamp belongs to one server and to one tick of that server. That tick belongs to one session
+//! of one client incarnation ([`SessionId`]). A resent request is a separate tick. A session uses the values of a
+//! single reply and gives each waiter a different one. A restarted server continues above its limit, and therefore
+//! above every value that it has sent.
 //!
 //! **Real-time order.** If session S completes before session T sends its first request, all timestamps of S are below
 //! all timestamps of T.
@@ -69,7 +69,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::num::NonZeroU16;
 
-/// The number of a timestamp server, from 0 to N − 1. It is also the server's lane.
+/// The number of a timestamp server, from 0 to N − 1. It equals each of the server's timestamps modulo N.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ServerId(pub u8);

@@ -82,7 +82,8 @@ enum Write {
 }
 
 impl Server {
-    /// Starts a server with its durable limit. A new server starts with 0 or with the result of [`ServerCount::clock_at`].
+    /// Starts a server with its durable limit. A new server starts with 0 or with the result of
+    /// [`ServerCount::clock_at`].
     pub fn open(now: Time, servers: ServerCount, id: ServerId, limit: u64, options: Options) -> (Server, Vec<Effect>) {
         let options = Options { lease: options.lease.max(1), max_waiting: options.max_waiting.max(1), ..options };
         let (write, waiting) = (Write::Idle, VecDeque::new());
@@ -166,7 +167,7 @@ impl fmt::Display for Effect {
         match self {
             Effect::Reply(reply) => write!(f, "{reply}"),
             Effect::Persist(limit) => write!(f, "persist {limit}"),
-            Effect::Reject(session, error) => write!(f, "refuse {session} {} {error}", error.kind().sqlstate()),
+            Effect::Reject(session, error) => write!(f, "reject {session} {} {error}", error.kind().sqlstate()),
         }
     }
 }

@@ -44,7 +44,7 @@ impl Cluster {
             let Some(before) = before else { continue };
             assert!(claim >= before, "{} regressed from \"{before}\" to \"{claim}\" for {node}", id(at));
             let is_back = before.left && claim.run == before.run && claim.state() != State::Left;
-            assert!(!is_back, "{}: {node} has left and is {claim}", id(at));
+            assert!(!is_back, "{}: {node} left the cluster, but its claim is now {claim}", id(at));
         }
     }
 

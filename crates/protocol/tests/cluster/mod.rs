@@ -49,11 +49,11 @@ pub(crate) struct Size {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) messages: u64,
-    /// Transitions to "suspect" (and, below, to "down") for a running incarnation, whether observed locally or received
-    /// by gossip.
+    /// Transitions to "suspect" for a running incarnation, whether observed locally or received by gossip.
+    /// `wrongly_down` counts the transitions to "down" likewise.
     pub(crate) wrongly_suspected: u64,
     pub(crate) wrongly_down: u64,
-    /// Such false positives for nodes that never paused.
+    /// The false "suspect" and "down" transitions for nodes that never paused.
     pub(crate) false_positives_without_pause: u64,
     /// Transitions from suspect or down back to alive.
     pub(crate) refuted: u64,
@@ -204,7 +204,7 @@ impl Cluster {
             }
         }
         let cuts = self.cuts.len();
-        self.trace(format_args!("CUT, {cuts} now"));
+        self.trace(format_args!("CUT, {cuts} links are now cut"));
     }
 
     fn leave(&mut self, at: usize) {
@@ -225,7 +225,7 @@ impl Cluster {
         node.asleep = node.asleep.max(self.now + self.rng.below(max_millis) as u64);
         node.has_slept = true;
         let until = node.asleep;
-        self.trace(format_args!("SLEEP {} until {until}", id(at)));
+        self.trace(format_args!("PAUSE {} until {until}", id(at)));
     }
 
     pub(crate) fn crash(&mut self, at: usize) {
@@ -360,11 +360,11 @@ impl Cluster {
                 Effect::Changed(run, state) => self.changed(at, run, state),
                 Effect::Paused(_) => self.counts.pauses += 1,
                 Effect::Terminated => {
-                    self.trace(format_args!("OVER {}", id(at)));
+                    self.trace(format_args!("TERMINATE {}", id(at)));
                     self.check_goodbye(at, local);
                     self.nodes[at].machine = None;
                 }
-                // These concern only messages to or from earlier incarnations, because there is no other cluster.
+                // Rejections only affect messages to or from earlier incarnations, because there is no other cluster.
                 Effect::Rejected(..) | Effect::RejectedBy(..) => {}
             }
         }
@@ -386,9 +386,9 @@ impl Cluster {
         let copies = 1 + usize::from(self.rng.chance(self.faults.duplicates));
         for _ in 0..copies {
             let max_millis = if self.rng.chance(self.faults.slow) { 3000 } else { 20 };
-            let at = self.now + 1 + self.rng.below(max_millis) as u64;
+            let arrival = self.now + 1 + self.rng.below(max_millis) as u64;
             self.sequence += 1;
-            self.flights.insert((at, self.sequence), InFlightMessage { to, message: message.clone(), ping });
+            self.flights.insert((arrival, self.sequence), InFlightMessage { to, message: message.clone(), ping });
         }
     }
 }

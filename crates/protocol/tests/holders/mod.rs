@@ -183,7 +183,7 @@ impl HolderSimulation {
             if self.rng.chance(self.faults.sleeps) {
                 let until = self.now + self.rng.below(8000) as u64;
                 self.nodes[at].asleep = until.max(self.nodes[at].asleep);
-                self.trace(format_args!("SLEEP {} until {until}", id(at)));
+                self.trace(format_args!("PAUSE {} until {until}", id(at)));
             }
             if self.nodes[at].machine.is_none() {
                 if self.rng.chance(100) {

@@ -31,18 +31,18 @@ impl Oracle {
     }
 
     pub(crate) fn proposed(&mut self, epoch: Epoch, index: Index) -> Result<(), String> {
-        let (log, _) = self.logs.get_mut(&epoch).ok_or("a proposal without a log")?;
+        let (log, _) = self.logs.get_mut(&epoch).ok_or("a batch was proposed before a log was adopted")?;
         log.push(epoch);
         ensure(log.len() as Index == index, || format!("driver {epoch} proposes {index} as batch {}", log.len()))
     }
 
-    pub(crate) fn committed(&mut self, epoch: Epoch, through: Index) -> Result<(), String> {
+    pub(crate) fn record_commit(&mut self, epoch: Epoch, through: Index) -> Result<(), String> {
         let through = through as usize;
         let Some((_, committed)) = self.logs.get_mut(&epoch).filter(|(_, known)| *known < through) else {
             return Ok(());
         };
         *committed = through;
-        let batches = self.logs[&epoch].0.get(..through).ok_or("more is committed than was proposed")?;
+        let batches = self.logs[&epoch].0.get(..through).ok_or("more batches are committed than were proposed")?;
         for (later, (other, _)) in self.logs.range(epoch + 1..) {
             ensure(other.starts_with(batches), || lost(epoch, *later))?;
         }
@@ -53,10 +53,11 @@ impl Oracle {
 
     pub(crate) fn check(&self, id: usize, member: &Member) -> Result<(), String> {
         let Member { log, history, trimmed, checkpoint, .. } = member;
-        let applied =
-            log.get(..*checkpoint as usize).ok_or_else(|| format!("member {id} drops what it has applied"))?;
-        ensure(self.committed.starts_with(applied), || format!("member {id} has applied what is not committed"))?;
-        ensure(trimmed <= checkpoint, || format!("member {id} trims what it has not applied"))?;
+        let applied = log
+            .get(..*checkpoint as usize)
+            .ok_or_else(|| format!("member {id} dropped batches that it has applied"))?;
+        ensure(self.committed.starts_with(applied), || format!("member {id} applied uncommitted batches"))?;
+        ensure(trimmed <= checkpoint, || format!("member {id} trimmed batches that it has not applied"))?;
         let Some(epoch) = log.last() else { return Ok(()) };
         let matches = self.logs.get(epoch).is_some_and(|(other, _)| other.starts_with(log));
         ensure(matches, || format!("logs do not match: member {id} has {log:?}"))?;
@@ -68,7 +69,9 @@ impl Oracle {
 }
 
 fn lost(committer: Epoch, adopter: Epoch) -> String {
-    format!("a committed batch is lost: driver {adopter} has adopted a log without one of driver {committer}")
+    format!(
+        "a committed batch is lost: driver {adopter} adopted a log that lacks a batch committed by driver {committer}"
+    )
 }
 
 impl GroupSimulation {
@@ -94,7 +97,7 @@ impl GroupSimulation {
             && !unfenced.any(|runtime| runtime.progress_matches(member, Progress::is_rebuilding))
     }
 
-    /// Returns true if the members that satisfy `counts` form a seal quorum.
+    /// Returns true if the members that satisfy `predicate` form a seal quorum.
     pub(super) fn can_seal(rule: &QuorumConfig, counts: impl Fn(usize) -> bool) -> bool {
         rule.members.iter().filter(|member| counts(member.0 as usize)).count() >= rule.seal_quorum()
     }

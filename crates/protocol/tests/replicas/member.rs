@@ -13,7 +13,7 @@ use atoll_protocol::group::{Epoch, History, Index, MemberLog, MemberResponse, Me
 pub(crate) struct SentRequest {
     pub(crate) epoch: Epoch,
     pub(crate) request: Request,
-    /// The batches of an `AppendId`, or the rows of a `Rebuild`.
+    /// The batches of an `Append`, or the rows of a `Rebuild`.
     pub(crate) batches: Vec<Epoch>,
 }
 

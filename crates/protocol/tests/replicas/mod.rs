@@ -35,7 +35,7 @@ pub(crate) struct Faults {
     pub(crate) expiries: usize,
     /// Probability of starting a new driver.
     pub(crate) epochs: usize,
-    /// Probability that a new driver wants a different configuration.
+    /// Probability that a new driver has a different target configuration.
     pub(crate) changes: usize,
     pub(crate) bug: InjectedBug,
 }
@@ -73,7 +73,7 @@ pub(crate) struct Counts {
     pub(crate) voters_rebuilt: u64,
     pub(crate) admitted: u64,
     pub(crate) config_changes: u64,
-    /// Runs in which a driver stopped after it had to leave too few voters for the next one.
+    /// Runs in which a driver had to rebuild so many voters that no later driver could start, and then stopped.
     pub(crate) quorum_lost: u64,
 }
 
@@ -115,7 +115,7 @@ pub(crate) struct GroupSimulation {
     stored: QuorumConfig,
     wanted: QuorumConfig,
     record: Oracle,
-    /// True if a driver had to leave fewer voters than a seal quorum.
+    /// True if a driver had to rebuild so many voters that fewer than a seal quorum remained.
     lost_seal_quorum: bool,
     counts: Counts,
 }
@@ -220,7 +220,7 @@ impl GroupSimulation {
             self.wanted = self.random_config();
         }
         self.epoch += 1;
-        self.trace(|| format!("driver {} starts with {:?} and wants {:?}", self.epoch, self.stored, self.wanted));
+        self.trace(|| format!("driver {} starts with {:?} and targets {:?}", self.epoch, self.stored, self.wanted));
         let more = usize::from(self.faults.bug == InjectedBug::SealTooSmall);
         let given = |rule: &QuorumConfig| QuorumConfig { failures: rule.failures + more, ..rule.clone() };
         let mut runtime = Runtime::new(self.epoch, given(&self.stored), given(&self.wanted));

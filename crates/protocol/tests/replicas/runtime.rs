@@ -184,7 +184,7 @@ impl GroupSimulation {
         if !had_adopted && let Some(from) = runtime.driver.adopted_from() {
             self.record.adopted(epoch, runtime.links[from.0 as usize].sealed.clone())?;
         }
-        self.record.committed(epoch, runtime.committed(self.faults.bug))?;
+        self.record.record_commit(epoch, runtime.committed(self.faults.bug))?;
         let is_given_up =
             |member: usize| !was_rebuilding[member] && runtime.progress_matches(member, Progress::is_rebuilding);
         let voter = (0..SITES).find(|member| self.members[*member].role == MemberRole::Voter && is_given_up(*member));

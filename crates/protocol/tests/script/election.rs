@@ -154,7 +154,7 @@ impl Subject {
 
 /// Parses a register value such as `2.5 of 1-3 by 2-1`.
 fn register(text: &str) -> Result<Register, String> {
-    let (count, holder) = text.split_once(" of ").ok_or("epoch.renewal of node-run")?;
+    let (count, holder) = text.split_once(" of ").ok_or("expected epoch.renewal of node-incarnation")?;
     let (epoch, renewal) = count.split_once('.').ok_or("epoch.renewal")?;
     let (holder, by) = holder.split_once(" by ").unwrap_or((holder, holder));
     let (epoch, renewal) = (parse(Some(epoch))?, parse(Some(renewal))?);

@@ -1,7 +1,7 @@
 //! The script adapter for the [`Driver`] of a group's log.
 //!
 //! - `begin 2 with 1,2,3 t 1` creates the driver of epoch 2 with the stored configuration. An optional `for 1,2,4 t 1`
-//!   gives the wanted one.
+//!   gives the target configuration.
 //! - `1,2 done` makes members respond to their last request.
 //! - `1 voter 1 1 2` responds to a seal with the epoch of each batch. In `1 voter 1 1 | 2`, the first two batches are
 //!   trimmed.
@@ -138,7 +138,7 @@ fn facts(driver: &Driver) -> Vec<String> {
         driver.adopted_from().map(|member| format!("adopt the log of {}", member.0)),
         (driver.committed() > 0).then(|| format!("committed {}", driver.committed())),
         (driver.committed() > 0 && !driver.has_quorum()).then(|| "no quorum".into()),
-        driver.wants_batch().then(|| "both rules commit from the next batch on".into()),
+        driver.wants_batch().then(|| "joint quorum required from the next batch on".into()),
         driver.config_to_store().map(|rule| format!("store {}", describe(rule))),
         driver.is_terminated().then(|| "over".into()),
     ];

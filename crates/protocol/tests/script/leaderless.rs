@@ -1,12 +1,12 @@
 //! The script adapter for the decisions of the leaderless replica at site 1. A clock is written as `1:5,2:7`, or `-` if
 //! it is empty.
 //!
-//! - `own ROLE CLOCK [floor CLOCK] [horizon CLOCK] [log CLOCK]` sets the replica's state, and `place PLACE` its status
-//!   in the catalog.
-//! - `heard SITE PLACE ROLE CLOCK …` sets both for a peer. A trailing `unfollowed` means that the topology does not
+//! - `own ROLE CLOCK [floor CLOCK] [horizon CLOCK] [log CLOCK]` sets the replica's state, and `place STATUS` its
+//!   allocation status in the catalog.
+//! - `heard SITE STATUS ROLE CLOCK …` sets both for a peer. A trailing `unfollowed` means that the topology does not
 //!   allow pulling from it.
 //! - `next` prints the next action, and `forget TIME` prints what may be garbage-collected.
-//! - `write QUORUM COPIES [SPARE]` starts a write. In `2,!3`, site 3 is down. `has SITE` and `fails SITE` are the
+//! - `write QUORUM REPLICAS [STAND_INS]` starts a write. In `2,!3`, site 3 is down. `has SITE` and `fails SITE` are the
 //!   responses.
 
 use super::parse;
@@ -31,12 +31,17 @@ impl super::Subject for Subject {
         let words: Vec<&str> = line.split(' ').collect();
         match words.as_slice() {
             ["own", rest @ ..] => self.own = parse_replica_state(rest)?,
-            ["place", word] => self.place = Some(place(word)?),
+            ["place", word] => self.place = Some(parse_status(word)?),
             ["heard", other, status, rest @ ..] => {
                 let (site, followed) = (site(other)?, rest.strip_suffix(&["unfollowed"]));
                 let state = Some(parse_replica_state(followed.unwrap_or(rest))?);
                 self.peers.retain(|other| other.site != site);
-                self.peers.push(PeerReplica { site, status: place(status)?, state, is_followed: followed.is_none() });
+                self.peers.push(PeerReplica {
+                    site,
+                    status: parse_status(status)?,
+                    state,
+                    is_followed: followed.is_none(),
+                });
             }
             ["next"] => return Ok(vec![self.next()]),
             ["forget", time] => {
@@ -104,7 +109,7 @@ fn site(word: &str) -> Result<SiteId, String> {
     parse(Some(word)).map(SiteId)
 }
 
-fn place(word: &str) -> Result<AllocationStatus, String> {
+fn parse_status(word: &str) -> Result<AllocationStatus, String> {
     let places = [
         ("serving", AllocationStatus::Serving),
         ("joining", AllocationStatus::Joining),

@@ -142,7 +142,7 @@ fn update(text: &str) -> Result<Update, String> {
 
 /// Parses a claim from a state such as `suspect`, and an incarnation and refutation count such as `1.0`.
 fn claim(state: &str, run: &str) -> Result<Claim, String> {
-    let (run, refutation) = run.split_once('.').ok_or("run.refutation")?;
+    let (run, refutation) = run.split_once('.').ok_or("expected incarnation.refutation")?;
     let (run, refutation) = (parse(Some(run))?, parse(Some(refutation))?);
     let seen = match state {
         "suspect" => Liveness::Suspect,

@@ -70,7 +70,7 @@ fn error(text: &str) -> Result<Error, String> {
 
 /// Parses a node ID and an incarnation number, such as `1-3`.
 fn incarnation(word: &str) -> Result<Incarnation, String> {
-    let (node, run) = word.split_once('-').ok_or("node-run")?;
+    let (node, run) = word.split_once('-').ok_or("expected node-incarnation")?;
     Ok(Incarnation { node: NodeId(parse(Some(node))?), run: parse(Some(run))? })
 }
 
@@ -80,7 +80,7 @@ fn transaction(word: &str) -> Result<TransactionId, String> {
     if word.starts_with("atoll") {
         return parse(Some(word));
     }
-    let (run, sequence) = word.split_once('.').ok_or("node-run.sequence")?;
+    let (run, sequence) = word.split_once('.').ok_or("expected node-incarnation.sequence")?;
     Ok(TransactionId { cluster: CLUSTER, coordinator: incarnation(run)?, sequence: parse(Some(sequence))? })
 }
 
@@ -93,7 +93,7 @@ fn decision(word: &str) -> Result<Decision, String> {
         Some((rest, ledger)) => (rest, Some(participant(Some(ledger))?)),
         None => (word, None),
     };
-    let (id, prepared) = rest.split_once(':').ok_or("transaction:participants")?;
+    let (id, prepared) = rest.split_once(':').ok_or("expected transaction:participants")?;
     Ok(Decision { transaction: transaction(id)?, prepared: participants(prepared)?, ledger, timestamp: None })
 }
 

@@ -1,7 +1,7 @@
 //! The script adapter for [`Recovery`].
 //!
-//! A transaction is written as `node-run.sequence`. A branch adds `:participant`, and `@ledger` if a ledger stores the
-//! decision. Prepared transactions may also be given by their full names, as a site lists them.
+//! A transaction is written as `node-incarnation.sequence`. A branch adds `:participant`, and `@ledger` if a ledger
+//! stores the decision. Prepared transactions may also be given by their full names, as a site lists them.
 //! `begin 1-3 at 4 5 log 1-2.7:4,5` gives this node's incarnation, the participants and the decisions in the log.
 
 use super::{branch, decision, incarnation, parse, participant, participants, pause, transaction};
@@ -47,7 +47,7 @@ impl super::Subject for Subject {
 
 impl Subject {
     fn begin(&mut self, words: &str) -> Result<Vec<String>, String> {
-        let (me, rest) = words.split_once(' ').ok_or("begin node-run at participants")?;
+        let (me, rest) = words.split_once(' ').ok_or("expected: begin NODE-INCARNATION at PARTICIPANTS")?;
         let lists = sections(rest, &["at", "log"])?;
         let log = words_of(&lists, "log").iter().map(|word| decision(word)).collect::<Result<Vec<_>, _>>()?;
         let at = participants(&words_of(&lists, "at").join(" "))?;

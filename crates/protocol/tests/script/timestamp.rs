@@ -82,7 +82,7 @@ impl Subject {
                 self.machine = Some(Machine::Client(Client::new(incarnation(run)?, servers(number)?, options)));
                 Ok(vec![])
             }
-            _ => Err("begin server ID of N limit L, begin client RUN of N".into()),
+            _ => Err("expected \"begin server ID of N limit L\" or \"begin client INCARNATION of N\"".into()),
         }
     }
 }
@@ -114,6 +114,6 @@ fn to_client(words: &[&str]) -> Result<client::Input, String> {
 
 /// Parses a session ID such as `7-1.3`, the third session of incarnation `7-1`.
 fn session(word: &str) -> Result<SessionId, String> {
-    let (run, number) = word.split_once('.').ok_or("node-epoch.number")?;
+    let (run, number) = word.split_once('.').ok_or("expected node-incarnation.number")?;
     Ok(SessionId { client: incarnation(run)?, number: parse(Some(number))? })
 }

@@ -35,9 +35,18 @@ impl CommitSimulation {
         for (id, truth) in &self.truth {
             let at: Vec<_> = truth.writers.intersection(&reading.sites).collect();
             let seen = at.iter().filter(|p| reading.seen[**p].contains(id)).count();
-            assert!(seen == 0 || seen == at.len(), "read {} saw {id} torn: {:?}", reader.0, reading.seen);
+            assert!(
+                seen == 0 || seen == at.len(),
+                "read {} saw only part of transaction {id} (fractured read): {:?}",
+                reader.0,
+                reading.seen
+            );
             let known = reading.acknowledged.contains(id);
-            assert!(!known || seen == at.len(), "read {} missed {id}, which was acknowledged before", reader.0);
+            assert!(
+                !known || seen == at.len(),
+                "read {} missed {id}, which was acknowledged before the read started",
+                reader.0
+            );
         }
     }
 

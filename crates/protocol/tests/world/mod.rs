@@ -21,7 +21,7 @@ use std::time::Duration;
 /// The faults to inject.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Faults {
-    /// Probabilities that a message is dropped or duplicated, in thousandths.
+    /// Probability that a message is dropped, in thousandths. `duplicates` is the same for duplication.
     pub(crate) loss: usize,
     pub(crate) duplicates: usize,
     /// Probability that a participant rejects a request, in thousandths.
@@ -61,7 +61,7 @@ enum Payload {
     Lost(ParticipantId),
 }
 
-/// The ground truth about a transaction, which no simulated component can see.
+/// The actual writers and outcome of a transaction. No simulated component can see this record.
 #[derive(Debug)]
 struct GroundTruth {
     writers: BTreeSet<ParticipantId>,

@@ -54,10 +54,10 @@ impl fmt::Display for Request {
             Request::Record { decision, with_branch: true } => write!(f, "commit and record {}", decision.transaction),
             Request::Record { decision, with_branch: false } => write!(f, "record {}", decision.transaction),
             Request::IsRecorded(id) => write!(f, "is {id} recorded"),
-            Request::Forget(id) => write!(f, "forget {id}"),
+            Request::Forget(id) => write!(f, "delete decision {id}"),
             Request::Commit(gid) => write!(f, "commit {gid}"),
             Request::Abort(gid) => write!(f, "abort {gid}"),
-            Request::Hangup(id) => write!(f, "hang up {id}"),
+            Request::Hangup(id) => write!(f, "disconnect {id}"),
             Request::List => write!(f, "list"),
             Request::Snapshot => write!(f, "snapshot"),
         }
@@ -82,9 +82,9 @@ impl fmt::Display for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Reply::Nothing => write!(f, "-"),
-            Reply::Outcome(Input::Rejected(..) | Input::LogRejected(_)) => write!(f, "refused"),
+            Reply::Outcome(Input::Rejected(..) | Input::LogRejected(_)) => write!(f, "rejected"),
             Reply::Outcome(input) => write!(f, "{input:?}"),
-            Reply::Recorded(decision) => write!(f, "{}", if decision.is_some() { "yes" } else { "no, never" }),
+            Reply::Recorded(decision) => write!(f, "{}", if decision.is_some() { "yes" } else { "no (final)" }),
             Reply::Listed { in_doubt, recorded } => {
                 in_doubt.iter().try_for_each(|gid| write!(f, "{gid} "))?;
                 recorded.iter().try_for_each(|decision| write!(f, "recorded {} ", decision.transaction))
@@ -94,7 +94,7 @@ impl fmt::Display for Reply {
     }
 }
 
-/// The way in which an engine handles a request.
+/// The behavior of an engine when it handles a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum EngineBehavior {
     Normal,

@@ -57,9 +57,10 @@ impl ExternalServices {
             CatalogCommand::CreateSite { name, .. } | CatalogCommand::AlterSite { name, .. } => {
                 match catalog.service(name) {
                     Some(site) if site.engine == SiteEngine::Kafka => self.services()?.broker(site).map(drop),
-                    // Check now, because queries do not report an unreachable cache.
+                    // Check the connection now, because queries do not report an unreachable cache.
                     Some(site) if site.engine == SiteEngine::Redis => self.services()?.cache(site)?.check().await,
-                    // ALTER SITE is not checked: it has to work while the store is down or its keys are being replaced.
+                    // Only CREATE SITE checks the object store. ALTER SITE has to work while the store is down or its
+                    // access keys are being replaced.
                     Some(site) if matches!(command, CatalogCommand::CreateSite { .. }) => {
                         self.services()?.objects(Some(site))?.check().await
                     }
@@ -103,8 +104,8 @@ pub(crate) struct OutgoingEvents {
 }
 
 impl OutgoingEvents {
-    /// Takes the events, if any, from a transaction that is about to commit. Fails with `NotSupported` if it has also
-    /// made other changes.
+    /// Takes the events, if any, from a transaction that is about to commit. Fails with `NotSupported` if the
+    /// transaction has also made other changes.
     pub(crate) fn take_from(txn: &dyn Transaction) -> Option<Result<Self>> {
         let (topic, events) = txn.take_outgoing()?;
         Some(if txn.has_writes() {

@@ -67,8 +67,8 @@ pub(crate) fn decode_event(topic: &Table, broker_topic: &BrokerTopic, record: &R
     Ok(row)
 }
 
-/// Builds the error for a tombstone record. It includes the key, because a dead-letter table from an older release has
-/// no key column.
+/// Builds the error for a tombstone record. The error includes the key, because a dead-letter table from an older
+/// release has no key column.
 fn tombstone(record: &Record) -> Error {
     let error = Error::new(ErrorKind::InvalidText, "record is a tombstone and has no value");
     let Some(key) = &record.key else { return error };

@@ -117,7 +117,8 @@ impl Binder<'_> {
                 }
                 Ok(())
             }
-            // On its own, OWNER TO is bound by `privileges`, which has the current user.
+            // When OWNER TO is the only action, the `privileges` module binds it, because that requires the current
+            // user.
             AlterTableOperation::OwnerTo { .. } => {
                 Err(Error::unsupported("cannot combine OWNER TO with other ALTER TABLE actions")
                     .hint("Use a separate ALTER TABLE statement."))

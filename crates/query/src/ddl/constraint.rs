@@ -110,8 +110,8 @@ impl Binder<'_> {
     }
 }
 
-/// Returns PostgreSQL's default name for a CHECK constraint. It includes the column name if the expression references
-/// exactly one column.
+/// Returns PostgreSQL's default name for a CHECK constraint. The name includes the column name if the expression
+/// references exactly one column.
 pub(super) fn check_name(table: &str, expr: &ast::Expr, taken: impl Fn(&str) -> bool) -> String {
     match expression::columns_of(expr).as_slice() {
         [column] => atoll_model::choose_name(table, column, "check", taken),

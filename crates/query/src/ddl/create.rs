@@ -270,7 +270,7 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// Appends to `found` the relations that a statement references. They become the dependencies of a stored
+    /// Appends to `relations` the relations that a statement references. They become the dependencies of a stored
     /// statement.
     pub(super) fn relations_read(&self, tree: &impl ast::Visit, ctes: &[String], found: &mut Vec<String>) {
         crate::syntax::relations(tree, |relation| {

@@ -1,4 +1,5 @@
-//! Expressions in definitions: defaults, checks and bounds. They are stored as SQL text and planned again at each use.
+//! Expressions in table definitions: defaults, CHECK constraints and partition bounds. They are stored as SQL text and
+//! planned again at each use.
 //!
 //! Invariant: every stored expression has been planned once against the table's columns, so a later use cannot fail on
 //! a name or type.
@@ -73,7 +74,7 @@ impl Binder<'_> {
             }
         }
         if !is_volatile(self.state, expr) && !depends_on_session(self.state, expr) {
-            // Reject a default that cannot be converted to the column type now, rather than at the first INSERT.
+            // If the default cannot be converted to the column type, fail now rather than at the first INSERT.
             let value = constant(self.state, expr, ty)?;
             if let Some(Literal::Text(given)) = literal(expr)
                 && zones::is_session_dependent(ty, &given)
@@ -192,7 +193,7 @@ fn literal(expr: &ast::Expr) -> Option<Literal> {
             })),
             _ => None,
         },
-        // `pg_dump` and Atoll's own stored defaults write literals with a cast, such as `'x'::text`.
+        // A cast of NULL is still NULL. Other casts, such as `'x'::text`, are evaluated as expressions.
         ast::Expr::Cast { expr, .. } => match literal(expr)? {
             Literal::Null => Some(Literal::Null),
             _ => None,
@@ -243,7 +244,7 @@ fn references_column(expr: &ast::Expr) -> bool {
     })
 }
 
-/// Rejects subqueries in `expr`. The second argument names the clause in the error message.
+/// Rejects subqueries in `expr`. `clause` names the enclosing clause in the error message.
 ///
 /// # Errors
 /// `NotSupported` if there is a subquery.

@@ -130,7 +130,7 @@ fn check_members(options: &TableOptions, catalog: &Catalog) -> Result<()> {
     Ok(())
 }
 
-/// Rejects a fragment's `replication` option unless it matches how the fragment will be replicated.
+/// Rejects a fragment's `replication` option unless it matches the mode implied by the table and the fragment's sites.
 fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -> Result<()> {
     let is_stored_at_groups = match (&options.sites[..], catalog.allocations.get(&table.id)) {
         ([], Some(Allocation { sites, .. })) => !sites.is_empty() && sites.iter().all(|site| catalog.is_group(*site)),
@@ -147,7 +147,7 @@ fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -
     }
     match (&options.replication, is_stored_at_groups || table.replication == Replication::Quorum) {
         (Some(Replication::All), true) => {
-            Err(invalid("fragment at a replica group must use quorum replication".into())
+            Err(invalid("fragment stored on a replica group must use quorum replication".into())
                 .hint("Omit the \"replication\" option."))
         }
         (Some(Replication::Quorum), false) => Err(invalid(format!(
@@ -181,8 +181,8 @@ fn check_sites_exist(sites: &[String], catalog: &Catalog) -> Result<()> {
     sites.iter().try_for_each(|site| catalog.site_named(site).map(drop))
 }
 
-/// Returns steps that validate the rows of an adopted table, because its site has not enforced Atoll's CHECK
-/// constraints.
+/// Returns steps that validate the existing rows of an adopted external table, because the external database has not
+/// enforced Atoll's CHECK constraints.
 pub(super) fn adoption_checks<'c>(table: &str, checks: impl Iterator<Item = (&'c str, &'c str)>) -> Vec<DdlStep> {
     checks.map(|(name, expression)| super::alter::validate_check_step(table, name, expression)).collect()
 }

@@ -1,8 +1,9 @@
-//! Binds IMPORT FOREIGN SCHEMA, which adopts a site's tables as single-fragment tables stored at that site.
+//! Binds IMPORT FOREIGN SCHEMA, which adopts the tables of an external database as single-fragment tables. Their rows
+//! stay in that database.
 //!
-//! Invariant: either all requested tables are adopted or none. The site continues to enforce its own CHECKs, foreign
-//! keys, partial indexes and triggers. Anything that Atoll would have to implement but cannot is rejected, naming the
-//! table and column.
+//! Invariant: either all requested tables are adopted or none. The external database continues to enforce its own CHECK
+//! constraints, foreign keys, partial indexes and triggers. If a table requires a feature that Atoll lacks, the error
+//! names the table and column.
 
 use super::{Binder, BoundDdl, sequence};
 use crate::pg::parse::{self, Chosen};

@@ -28,7 +28,7 @@ pub(super) fn read(options: &[(String, String)], catalog: &Catalog) -> Result<Le
     Ok(leaderless)
 }
 
-/// Parses one option into a change.
+/// Parses one option into a `LeaderlessChange`.
 ///
 /// # Errors
 /// See [`read`]. `NotSupported` for `conflict`, which cannot be changed.

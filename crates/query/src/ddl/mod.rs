@@ -64,7 +64,7 @@ pub enum DdlStep {
     },
 }
 
-/// A bound DDL statement.
+/// A DDL statement after binding.
 #[derive(Clone, Debug)]
 pub struct BoundDdl {
     /// The steps, executed in order within one transaction.
@@ -368,7 +368,7 @@ pub fn relation_name(name: &ObjectName) -> Result<String> {
     }
 }
 
-/// Quotes an SQL identifier unconditionally, so that it is not folded or read as a keyword.
+/// Quotes a SQL identifier unconditionally, so that it is not folded or read as a keyword.
 pub fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }

@@ -38,7 +38,7 @@ pub struct TableOptions {
     pub retention: Option<Option<u64>>,
     /// `refresh` in seconds. `Some(None)` disables automatic refresh.
     pub refresh: Option<Option<u64>>,
-    /// `topic`: the topic's name at the broker.
+    /// `topic`: the name of the Kafka topic.
     pub topic: Option<String>,
     /// `unknown_fields`: true if unknown fields are ignored.
     pub unknown_fields: Option<bool>,

@@ -1,4 +1,4 @@
-//! Tests of what DDL statements bind to, and that the catalog accepts the result.
+//! Tests that DDL statements bind to the expected steps, and that the catalog accepts those steps.
 
 use super::*;
 use crate::pg::parse::parse;
@@ -38,20 +38,20 @@ fn binds_fragmented_schema() {
          CREATE TABLE be_read (aid text PRIMARY KEY, n numeric(10, 2), tags text[]) WITH (sites = 'beijing, hongkong', replication = 'all');
          CREATE INDEX ON users (age); CREATE VIEW old AS SELECT uid FROM users WHERE age > 60;",
     )
-    .expect("a schema");
+    .expect("the schema is valid");
     let users = catalog.table("users").expect("users");
     assert_eq!(users.fragments[0].bounds, FragmentBounds::List(vec![Value::Text("Beijing".into()), Value::Null]));
     assert_eq!(users.checks[0].name, "users_age_check");
     assert_eq!(users.columns[2].default.as_deref(), Some("1 + 2"));
     assert_eq!(catalog.table("be_read").expect("be_read").fragments[0].replicas.len(), 2);
     assert!(catalog.sequence("reads_id_seq").is_some());
-    assert_eq!(catalog.view("old").expect("a view").depends_on, [users.id]);
+    assert_eq!(catalog.view("old").expect("the view exists").depends_on, [users.id]);
 }
 
 #[test]
 fn rejects_invalid_ddl() {
     let mut catalog = Catalog::initial();
-    run(&mut catalog, "CREATE TABLE t (a int, b text)").expect("a table");
+    run(&mut catalog, "CREATE TABLE t (a int, b text)").expect("CREATE TABLE succeeds");
     for (sql, kind) in [
         ("CREATE TABLE x (a nosuch)", ErrorKind::UndefinedObject),
         ("CREATE TABLE x (a int, a int)", ErrorKind::DuplicateColumn),
@@ -96,7 +96,7 @@ fn rejects_invalid_ddl() {
 #[test]
 fn constraints_are_checked_before_they_are_added() {
     let mut catalog = Catalog::initial();
-    run(&mut catalog, "CREATE TABLE t (a int, b text)").expect("a table");
+    run(&mut catalog, "CREATE TABLE t (a int, b text)").expect("CREATE TABLE succeeds");
     let steps = run(&mut catalog, "ALTER TABLE t ALTER COLUMN a SET NOT NULL").expect("steps");
     assert!(
         matches!(&steps[0], DdlStep::Check { sql, .. } if sql == "SELECT 1 FROM \"t\" WHERE \"a\" IS NULL LIMIT 1")
@@ -107,8 +107,8 @@ fn constraints_are_checked_before_they_are_added() {
         catalog.table("t").expect("t").columns.iter().find(|c| c.name == "c").expect("c").missing,
         Value::Int4(7)
     );
-    run(&mut catalog, "CREATE INDEX t_b ON t (b)").expect("an index");
-    run(&mut catalog, "ALTER TABLE t ADD PRIMARY KEY (a)").expect("a key");
+    run(&mut catalog, "CREATE INDEX t_b ON t (b)").expect("CREATE INDEX succeeds");
+    run(&mut catalog, "ALTER TABLE t ADD PRIMARY KEY (a)").expect("ADD PRIMARY KEY succeeds");
     let table = catalog.table("t").expect("t");
     assert_eq!((table.primary_key.as_deref(), table.indexes[0].name.as_str()), (Some("t_pkey"), "t_b"));
 }
@@ -117,7 +117,7 @@ fn constraints_are_checked_before_they_are_added() {
 fn cluster_tables_default_to_many_fragments() {
     let mut catalog = Catalog::initial();
     let fragments = |catalog: &Catalog, table: &str| catalog.table(table).map(|t| t.fragments.len());
-    run(&mut catalog, "CREATE TABLE alone (a int PRIMARY KEY)").expect("a table");
+    run(&mut catalog, "CREATE TABLE alone (a int PRIMARY KEY)").expect("CREATE TABLE succeeds");
     assert_eq!(fragments(&catalog, "alone"), Some(1));
     run(
         &mut catalog,
@@ -139,7 +139,7 @@ const SITE: &str = "CREATE SITE pg ENGINE postgres OPTIONS (url 'postgres://app@
 #[test]
 fn binds_adopted_tables() {
     let mut catalog = Catalog::initial();
-    run(&mut catalog, SITE).expect("a site");
+    run(&mut catalog, SITE).expect("CREATE SITE succeeds");
     let steps = run(
         &mut catalog,
         "CREATE TABLE t (id int PRIMARY KEY, n int CHECK (n > 0)) TABLESPACE pg OPTIONS (table 'shop.t');
@@ -177,7 +177,7 @@ fn imports_foreign_schema() {
     use atoll_ports::site::{SiteColumn, SiteTable};
 
     let mut catalog = Catalog::initial();
-    run(&mut catalog, SITE).expect("a site");
+    run(&mut catalog, SITE).expect("CREATE SITE succeeds");
     let column = |name: &str, ty: Option<SqlType>, not_null: bool, default: Option<&str>| SiteColumn {
         name: name.into(),
         ty,

@@ -5,15 +5,15 @@ use super::{Binder, BoundDdl, DdlStep, options, quoted};
 use crate::pg::parse::{Again, CreateConsumer, CreateTable, PartitionKind, TableKind};
 use atoll_model::{BrokerTopic, CatalogCommand, Consumer, EVENT_ID, Error, ErrorKind, NewTable, Result, SiteEngine};
 
-/// Binds CREATE TOPIC at a broker. The topic's table stores no rows, so it has no key.
+/// Binds CREATE TOPIC for a Kafka topic. The topic's table stores no rows, so it has no primary key.
 pub(super) fn at_broker(table: NewTable, broker: BrokerTopic, retention: Option<u64>) -> BoundDdl {
     let table = Box::new(NewTable { primary_key: None, fragments: Some(1), ..table });
     BoundDdl::single("CREATE TOPIC", CatalogCommand::CreateTopic { table, retention, broker: Some(Box::new(broker)) })
 }
 
 impl Binder<'_> {
-    /// Returns the broker definition if the new table is a topic at a broker. Topics at other sites accept the same
-    /// options, so that one schema file works for both.
+    /// Returns the Kafka topic definition if the new table is a topic on a Kafka site. Topics on other sites accept the
+    /// same options, so that one schema file works with or without Kafka.
     pub(super) fn broker_of(&self, create: &CreateTable, options: &TableOptions) -> Result<Option<BrokerTopic>> {
         let invalid = |message: String| Err(Error::new(ErrorKind::InvalidParameterValue, message));
         let is_broker = |site| self.catalog.service(site).is_some_and(|site| site.engine == SiteEngine::Kafka);
@@ -26,13 +26,13 @@ impl Binder<'_> {
         const KNOWN: [&str; 5] = ["fragments", "retention", "sites", "topic", "unknown_fields"];
         if let Some((other, _)) = create.options.iter().find(|(name, _)| !KNOWN.contains(&name.as_str())) {
             return invalid(format!(
-                "option \"{other}\" is not valid for a topic at a broker; valid options are {}",
+                "option \"{other}\" is not valid for a Kafka topic; valid options are {}",
                 KNOWN.join(", ")
             ));
         }
         let key = match &create.partition_by {
             Some((PartitionKind::Hash, columns)) => columns.clone(),
-            Some(_) => return Err(Error::unsupported("topics at a broker support only HASH partitioning")),
+            Some(_) => return Err(Error::unsupported("Kafka topics support only HASH partitioning")),
             None => vec![],
         };
         let name = options.topic.clone().unwrap_or_else(|| create.name.clone());
@@ -121,7 +121,7 @@ impl Binder<'_> {
                     format!("topic \"{}\" has no offsets because it is not stored at a broker", definition.topic);
                 return Err(Error::new(ErrorKind::WrongObjectType, message));
             }
-            // A record without a value can never become an event, so it is not retried and keeps its reason.
+            // A record with an empty value can never be decoded, so it is not retried and retains its rejection reason.
             (Again::Rejected, Some(_)) => vec![format!("UPDATE {rejected} SET retry = true WHERE value <> ''::bytea")],
             (Again::All, Some(_)) => vec![format!("DELETE FROM {waiting}"), format!("DELETE FROM {rejected}")],
             (Again::From(offsets), Some(_)) => {

@@ -219,7 +219,8 @@ mod tests {
     #[test]
     fn rejects_integers_out_of_range() {
         assert_eq!(convert(Value::Int8(7), &SqlType::Int8, &SqlType::Int4).ok(), Some(Value::Int4(7)));
-        let error = convert(Value::Int8(1 << 40), &SqlType::Int8, &SqlType::Int4).expect_err("too wide");
+        let error = convert(Value::Int8(1 << 40), &SqlType::Int8, &SqlType::Int4)
+            .expect_err("the value does not fit in an integer");
         assert_eq!(error.kind(), ErrorKind::NumericOutOfRange);
     }
 
@@ -227,7 +228,8 @@ mod tests {
     fn rounds_numerics_to_scale_and_rejects_overflow() {
         let ty = SqlType::Numeric(Some((5, 2)));
         assert_eq!(convert(Value::Numeric(12345, 3), &ty, &ty).ok(), Some(Value::Numeric(1235, 2)));
-        let error = convert(Value::Int4(1000), &SqlType::Int4, &ty).expect_err("four digits before the point");
+        let error = convert(Value::Int4(1000), &SqlType::Int4, &ty)
+            .expect_err("numeric(5, 2) allows only three digits before the decimal point");
         assert_eq!(error.kind(), ErrorKind::NumericOutOfRange);
     }
 
@@ -235,7 +237,8 @@ mod tests {
     fn varchar_rejects_excess_length_except_trailing_spaces() {
         let ty = SqlType::Varchar(Some(3));
         assert_eq!(convert(Value::Text("abc  ".into()), &SqlType::Text, &ty).ok(), Some(Value::Text("abc".into())));
-        let error = convert(Value::Text("abcd".into()), &SqlType::Text, &ty).expect_err("four characters");
+        let error = convert(Value::Text("abcd".into()), &SqlType::Text, &ty)
+            .expect_err("four characters do not fit in varchar(3)");
         assert_eq!(error.kind(), ErrorKind::StringTooLong);
     }
 

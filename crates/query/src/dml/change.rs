@@ -286,7 +286,7 @@ pub(super) fn bind_assignments(table: &Table, assignments: &[Assignment]) -> Res
     Ok(bound)
 }
 
-/// Extracts the value at index `at` from `(…) = ROW (…)` or `(…) = (SELECT …)`.
+/// Extracts the value of the target column at the given index from `(…) = ROW (…)` or `(…) = (SELECT …)`.
 fn nth(value: &Expr, at: usize, count: usize) -> Result<Expr> {
     let count_mismatch = || Error::new(ErrorKind::Syntax, "number of columns does not match number of values");
     match value {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// A bound ON CONFLICT clause.
 pub(super) struct Plan {
-    /// The arbiter keys. An index of `None` means the primary key.
+    /// The arbiter keys: the unique keys that are checked for conflicts. An index ID of `None` means the primary key.
     arbiters: Vec<(Option<IndexId>, Vec<ColumnId>)>,
     action: Action,
 }
@@ -27,7 +27,7 @@ enum Action {
     Update(Update),
 }
 
-/// A bound DO UPDATE. Its expressions range over the existing row followed by the proposed row (`excluded`).
+/// A bound DO UPDATE. Its expressions are evaluated over the existing row followed by the proposed row (`excluded`).
 struct Update {
     positions: Vec<usize>,
     values: Vec<Arc<dyn PhysicalExpr>>,

@@ -267,7 +267,8 @@ fn add_quoting_hint(error: Error, expr: &Expr) -> Error {
 /// Maximum number of rows in an INSERT that counts as cheap.
 const MAX_CHEAP_ROWS: usize = 4;
 
-/// Returns true if an INSERT has only a few rows, and neither its values nor the table's defaults need evaluation.
+/// Returns true if an INSERT has only a few rows, and neither its values nor the table's defaults need the query
+/// engine.
 pub(crate) fn is_cheap(statement: &Insert, catalog: &Catalog) -> bool {
     let TableObject::TableName(name) = &statement.table else { return false };
     let computes = |column: &Column| column.default.as_ref().is_some_and(|default| default.contains('('));

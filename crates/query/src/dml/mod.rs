@@ -2,9 +2,9 @@
 //!
 //! All of them work with *row images*. Expressions are evaluated once, here, and the resulting rows are sent to the
 //! replicas, so `now()`, `random()`, defaults and serials never differ between replicas. In `READ COMMITTED`, if a row
-//! changes between the statement's snapshot and its lock, the statement is retried on a newer snapshot and keeps its
-//! locks. PostgreSQL does this per row (EvalPlanQual). Retrying the whole statement means that it sees a single
-//! snapshot.
+//! changes after the statement's snapshot is taken and before the row is locked, the statement is retried on a newer
+//! snapshot and keeps its locks. PostgreSQL rechecks individual rows instead (EvalPlanQual). Retrying the whole
+//! statement ensures that it sees a single snapshot.
 
 pub(crate) mod assign;
 mod change;
@@ -57,7 +57,7 @@ pub(crate) async fn returned_columns(
     }
 }
 
-/// Returns true if the statement is as cheap as a keyed statement.
+/// Returns true if the statement is a small INSERT that costs about as little as a primary key lookup.
 pub(crate) fn is_cheap(statement: &Statement, catalog: &Catalog) -> bool {
     let Statement::Sql(ast) = statement else { return false };
     matches!(ast.as_ref(), Ast::Insert(insert) if insert::is_cheap(insert, catalog))

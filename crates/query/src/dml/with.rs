@@ -174,7 +174,8 @@ fn target_name(statement: &Ast) -> Option<ObjectName> {
     }
 }
 
-/// Adds a table and the tables that its changes can cascade to: foreign key children and derived tables.
+/// Adds to `changed` a table and the tables that its changes can cascade to: foreign key children and co-located
+/// tables.
 fn add_changed(catalog: &Catalog, name: &ObjectName, changed: &mut BTreeSet<RelationId>) {
     let Some(table) = crate::session::names::relation(name).ok().and_then(|n| catalog.table(&n)) else { return };
     let mut todo = vec![table.id];
@@ -195,7 +196,7 @@ fn add_changed(catalog: &Catalog, name: &ObjectName, changed: &mut BTreeSet<Rela
     }
 }
 
-/// Adds all relations that a query references, including through views.
+/// Adds to `seen` all relations that a query references, including through views.
 fn add_read(catalog: &Catalog, query: &Query, seen: &mut BTreeSet<RelationId>) {
     let mut todo = vec![];
     let mut add = |name: &ObjectName| {

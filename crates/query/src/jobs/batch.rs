@@ -82,7 +82,7 @@ impl Batch<'_> {
                     parts.extend([second, first]);
                     continue;
                 }
-                // The planner may reject the batch form of a statement that it accepts as written.
+                // The planner may reject the batched form of a statement even though it accepts the per-event form.
                 (Err(error), [_, _, ..]) if plan.is_some() && is_planning_error(&error) => {
                     tracing::debug!(consumer = self.consumer.definition.name, %error, "falling back to running statements once per event");
                     plan = None;
@@ -107,7 +107,7 @@ impl Batch<'_> {
         let events = source.take(self, session, events).await?;
         session.check_plan(self.catalog, self.consumer, plan)?;
         session.process_events(&self.consumer.definition, plan, &events).await?;
-        // DDL can commit until the statements have locked their tables.
+        // Check again, because concurrent DDL can commit until the statements have locked their tables.
         session.check_plan(self.catalog, self.consumer, plan)
     }
 
@@ -151,7 +151,7 @@ fn is_event_error(error: &Error) -> bool {
     ["21", "22", "23", "54"].iter().any(|class| error.kind().sqlstate().starts_with(class))
 }
 
-/// Splits events into transactions that run once per event, in reverse order.
+/// Splits events into chunks, in reverse order, for transactions that run the statements once per event.
 fn unbatched_parts<E>(events: &[E]) -> Vec<&[E]> {
     events.chunks(MAX_UNBATCHED_EVENTS).rev().collect()
 }
@@ -181,7 +181,7 @@ pub(super) struct Outcome {
     pub(super) count: u64,
 }
 
-/// Commits the session's transaction, or rolls it back if `done` is an error.
+/// Commits the session's transaction, or rolls it back if the given result is an error.
 pub(super) async fn finish_transaction<T>(mut session: Box<SqlSession>, done: Result<T>) -> Result<T> {
     let ended = session.sync(done.is_err()).await;
     done.and_then(|value| ended.map(|()| value))

@@ -1,15 +1,16 @@
 //! Decides whether a consumer's statements can run once for many events, and how.
 //!
-//! Invariant: if a batch succeeds, then running the statements once per event, in order, would have succeeded for
-//! every event and left the same rows. A batch that fails proves nothing: the caller splits it down to single events.
+//! Invariant: if a batch succeeds, then running the statements once per event, in order, would have succeeded for every
+//! event and left the same rows. If a batch fails, its events may still succeed individually, so the caller splits the
+//! batch, down to single events.
 //!
 //! The invariant holds because of these restrictions:
 //!
 //! - Each statement is an `INSERT … SELECT` that computes an event's rows from that event alone, and from tables that
 //!   the consumer does not write. Aggregates are grouped by event, so they never combine two events.
 //! - Rows are written in event order, and `ON CONFLICT` handles them one at a time.
-//! - No two statements write the same table, so only a foreign key can connect them. A batch ends before an event
-//!   that supplies a key which an earlier event of the batch references.
+//! - No two statements write the same table, so only a foreign key can connect them. If an event inserts a parent key
+//!   that an earlier event of the batch references, it starts a new batch.
 
 use crate::broker::visible_columns;
 use crate::pg::parse;
@@ -42,14 +43,15 @@ const CLOCKS: [&str; 2] = ["clock_timestamp", "uuidv7"];
 /// A plan for running a consumer's statements once for many events.
 #[derive(Debug, PartialEq)]
 pub(crate) struct BatchPlan {
-    /// The batch form of each of the consumer's statements.
+    /// The batched form of each of the consumer's statements.
     pub(crate) statements: Vec<Ast>,
     /// The position of `event_id` in an event, if a statement groups or sorts by it.
     event_id: Option<usize>,
     references: Vec<Reference>,
 }
 
-/// A foreign key between tables that the consumer writes, as the positions of the event columns that fill it.
+/// A foreign key between tables that the consumer writes. The fields are the positions of the event columns that supply
+/// the referencing value and the referenced value.
 #[derive(Debug, PartialEq)]
 struct Reference {
     child: usize,
@@ -72,7 +74,7 @@ impl BatchPlan {
         for child in &inserts {
             for key in &child.target.foreign_keys {
                 let Some(parent) = writers.get(&key.parent) else { continue };
-                // Rows that differ in one column of the key do not match, so any one column is enough.
+                // Keys that differ in any column do not match, so it is enough to compare one column.
                 references.push(key.columns.iter().zip(&key.parent_columns).find_map(|(from, to)| {
                     Some(Reference { child: *child.copied.get(from)?, parent: *parent.copied.get(to)? })
                 })?);
@@ -106,7 +108,7 @@ impl BatchPlan {
     fn first_batch_len(&self, events: &[Row]) -> usize {
         let mut referenced: Vec<HashSet<String>> = vec![HashSet::new(); self.references.len()];
         for (at, event) in events.iter().enumerate() {
-            // Records at a broker can have any ids, including equal ones.
+            // Kafka records can have arbitrary event IDs, including duplicates.
             if at > 0 && self.event_id.is_some_and(|id| key_text(&event[id]) <= key_text(&events[at - 1][id])) {
                 return at;
             }
@@ -121,7 +123,7 @@ impl BatchPlan {
     }
 }
 
-/// True if two values of the type are equal exactly when their [`key_text`] is.
+/// True if two values of the type are equal if and only if their [`key_text`] is equal.
 fn has_key_text(ty: &SqlType) -> bool {
     matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Uuid | SqlType::Text | SqlType::Varchar(_))
 }
@@ -180,7 +182,8 @@ impl<'c> Analyzer<'c> {
         if !joined.is_empty() && (distinct.is_some() || order_by.is_some()) {
             return None;
         }
-        // Not the bare column: it is the topic's key, so the rewriter would add the topic's other columns to GROUP BY.
+        // Group by an expression rather than the bare column. The column is the topic's primary key, so the rewriter
+        // would add the topic's other columns to GROUP BY.
         let event_id = parse::parse_expression(&format!("CAST({alias}.{EVENT_ID} AS TEXT) || ''")).ok()?;
         let GroupByExpr::Expressions(keys, modifiers) = &mut select.group_by else { return None };
         let is_grouped = is_aggregated || !keys.is_empty();

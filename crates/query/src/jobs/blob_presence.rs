@@ -18,10 +18,12 @@ const HOUR: i64 = 3_600_000_000;
 /// How long another server counts as running after its last sweep.
 const PRESENCE_TTL: i64 = 24 * HOUR;
 
-/// How long a directory that may be a copy waits for the original's next hourly sweep.
+/// How long a server whose data directory may be a copy waits before it sweeps. This gives the original server time to
+/// write a marker in its next hourly sweep.
 const RELOCATION_DELAY: i64 = 3 * HOUR;
 
-/// Announces this server at the store, and returns true if it may remove blobs. `now` is in microseconds since 1970.
+/// Writes this server's marker to the object store, and returns true if the server may remove blobs. `now` is in
+/// microseconds since the Unix epoch.
 pub(super) async fn may_sweep(store: &dyn ObjectStore, directory: DataDirectory, now: i64) -> Result<bool> {
     let own = format!("{PREFIX}{:016x}-", directory.id);
     let name = format!("{own}{now}");
@@ -70,7 +72,7 @@ mod tests {
         }
 
         async fn read(&self, _name: &str, _range: Range<u64>) -> Result<ObjectBytes> {
-            Err(Error::internal("announcements are never read"))
+            Err(Error::internal("markers are never read"))
         }
 
         async fn remove(&self, name: &str) -> Result<()> {
@@ -90,13 +92,13 @@ mod tests {
         store.write("server-logs", stream::empty().boxed()).await?;
         let original = DataDirectory { id: 1, relocated_at: None };
         let copy = DataDirectory { id: 2, relocated_at: Some(0) };
-        assert!(!may_sweep(&store, copy, 1).await?, "the original has not had time to announce itself");
+        assert!(!may_sweep(&store, copy, 1).await?, "the original server has not had time to write its marker");
         for hour in 1..30 {
             assert!(!may_sweep(&store, original, hour * HOUR).await?);
             assert!(!may_sweep(&store, copy, hour * HOUR + 1).await?);
         }
         assert!(may_sweep(&store, copy, 54 * HOUR).await?);
-        assert_eq!(store.0.lock().len(), 2, "one announcement and the unrelated object remain");
+        assert_eq!(store.0.lock().len(), 2, "one marker and the unrelated object remain");
         Ok(())
     }
 

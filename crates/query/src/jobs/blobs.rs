@@ -1,9 +1,9 @@
 //! Garbage collection of unreferenced blobs and of objects left by abandoned uploads.
 //!
-//! Invariants: a row is deleted before its object, so every row has its bytes. A row is deleted only if it is
-//! unreferenced while locked, so the delete never cascades. A blob that was uploaded or found unreferenced less than a
-//! day ago is retained, because a reference may be about to be added. If no table references blobs at all, no rows are
-//! deleted, because the IDs may be stored elsewhere.
+//! Invariants: a blob's row is deleted before its object, so the object of every row exists. A row is deleted only if
+//! it is unreferenced while locked, so the delete never cascades. A blob that was uploaded or found unreferenced less
+//! than a day ago is retained, because a reference may be about to be added. If no table references blobs at all, no
+//! rows are deleted, because the IDs may be stored elsewhere.
 
 use super::batch::{finish_transaction, parse_internal, run};
 use crate::clock;
@@ -24,8 +24,8 @@ use std::time::Duration;
 /// Interval between sweeps.
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Grace period for unreferenced rows, in microseconds. Objects without a row get a longer one, because some stores
-/// date an object from the start of its upload.
+/// Grace period for unreferenced rows, in microseconds. Objects without a row have a longer one, because some stores
+/// use the start of the upload as an object's timestamp.
 const ROW_GRACE_MICROS: i64 = 86_400_000_000;
 const OBJECT_GRACE_MICROS: i64 = 7 * ROW_GRACE_MICROS;
 
@@ -118,7 +118,7 @@ async fn sweep_rows(engine: &Arc<EngineShared>, after_id: &str) -> Result<Option
     for blob in finish_transaction(delete_session, done).await?.into_iter().map(blob_from_row) {
         let removed = async { engine.objects(ObjectStoreRef::Blob(&blob))?.remove(&blob.object).await };
         if let Err(error) = removed.await {
-            // A later sweep finds it as an orphaned object.
+            // A later sweep removes the object as an orphan.
             tracing::warn!(object = blob.object, %error, "could not remove unreferenced object");
         }
     }
@@ -205,7 +205,8 @@ fn blob_from_row(row: Row) -> Blob {
     Blob { id, bytes, media_type: String::new(), object, site }
 }
 
-/// Deletes objects that have no row, both in the object store and in the local files from before it was configured.
+/// Deletes objects that have no row, both from the object store and from the local files written before the object
+/// store was configured.
 async fn remove_objects(engine: &Arc<EngineShared>) -> Result<()> {
     let catalog = engine.cluster.catalog();
     let Some(blobs) = catalog.table(BLOBS_TABLE).map(|table| table.id) else { return Ok(()) };

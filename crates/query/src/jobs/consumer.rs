@@ -29,14 +29,14 @@ const LATE_COMMIT_MICROS: i64 = 20_000;
 /// Minimum interval between scans from the start of the queue, which find events that committed even later.
 const FULL_SCAN_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Events further apart than this, in microseconds, go into separate batches. The range between a late event and the
-/// others holds events that were already processed.
+/// Events further apart than this, in microseconds, go into separate batches. Otherwise the batch's key range would
+/// include many events that were already processed.
 const MAX_GAP_MICROS: i64 = 1_000_000;
 
-/// Scans from the start may take at most one part in this many of the time.
+/// Limits scans from the start of the queue to `1 / FULL_SCAN_TIME_DIVISOR` of the elapsed time.
 const FULL_SCAN_TIME_DIVISOR: u32 = 20;
 
-/// Initial retry delay of a failing consumer. It doubles up to the maximum below.
+/// Initial retry delay of a failing consumer. It doubles up to `MAX_BACKOFF`.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
@@ -59,7 +59,7 @@ impl ScanPosition {
         }
     }
 
-    /// True if a search near the position has found signs that ALTER CONSUMER queued older events again.
+    /// True if an incremental scan indicates that ALTER CONSUMER has requeued older events.
     fn is_rewound(&self, found: &[Event], is_full: bool) -> bool {
         let Some(last) = &self.last else { return false };
         found.iter().any(|event| event.id == *last) || (is_full && found.last().is_some_and(|event| event.id < *last))
@@ -141,7 +141,8 @@ async fn process_next_events(batch: &Batch<'_>, position: &mut ScanPosition) -> 
         batch.process(&mut PendingEvents, part).await?;
     }
     let last = events.last().map(|last| last.id.clone());
-    // After a full batch more events may follow it directly, even if the position was already further ahead.
+    // After a full batch, continue from its last event even if the position was further ahead, because more pending
+    // events may follow it.
     position.last = if is_full { last } else { position.last.take().max(last) };
     Ok(events.is_empty())
 }
@@ -150,7 +151,7 @@ fn are_close_in_time(event: &Event, next: &Event) -> bool {
     uuids::time_of(&event.id).zip(uuids::time_of(&next.id)).is_some_and(|(time, next)| next - time < MAX_GAP_MICROS)
 }
 
-/// The consumer's table of pending events.
+/// The consumer's queue table, which lists its pending events.
 struct PendingEvents;
 
 impl Source<Event> for PendingEvents {

@@ -1,7 +1,7 @@
 //! The metrics of the consumers that run on this node.
 //!
 //! Invariant: a dropped consumer is not reported. The process-wide metrics recorder cannot remove a series, so these
-//! values are kept here and rendered for each scrape.
+//! values are stored here and rendered for each scrape.
 
 use atoll_model::{Catalog, Consumer, RelationId};
 use atoll_ports::session::ConsumerMetrics;

@@ -24,7 +24,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// Placeholder ID in the set of running jobs, for a job that does not belong to one relation.
+/// Placeholder IDs in the set of running jobs, for the jobs that do not belong to one relation.
 const RETENTION_JOB: RelationId = RelationId(0);
 const BLOB_SWEEP_JOB: RelationId = RelationId(1);
 
@@ -36,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Jobs {
     /// Notified when new events are committed.
     arrived: Arc<Notify>,
-    /// The last error of each failing job. A consumer is keyed by its table of pending events.
+    /// The last error of each failing job. A consumer's key is the ID of its queue table.
     errors: Mutex<BTreeMap<RelationId, String>>,
     /// The inputs of each materialized view at its last refresh.
     refresh_inputs: Mutex<BTreeMap<RelationId, refresh::RefreshInputs>>,
@@ -100,7 +100,7 @@ pub(crate) async fn run(engine: Weak<EngineShared>) {
     describe_counter!("atoll_cache_misses_total", "Cacheable queries that were not found in the result cache");
     describe_counter!(
         "atoll_refresh_fragments_total",
-        "Fragments that a refresh has read, or whose partial result it has reused"
+        "Fragments that materialized view refreshes have scanned, or whose cached partial result they have reused"
     );
     let mut previous_catalog = Arc::new(Catalog::initial());
     let running: Arc<Mutex<BTreeSet<RelationId>>> = Arc::default();

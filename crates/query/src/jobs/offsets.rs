@@ -1,5 +1,5 @@
-//! A consumer's offsets in the partitions of a broker topic. They are stored as the rows of its table of pending
-//! events.
+//! A consumer's offsets in the partitions of a broker topic. They are stored in the consumer's queue table, one row per
+//! partition.
 //!
 //! Invariant: offsets are compared and set in the same transaction as the records' effects. If two workers process the
 //! same records, one of them fails.
@@ -11,7 +11,7 @@ use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The stored end of a partition whose offsets belong to a topic that has since been recreated or truncated.
+/// Sentinel end offset, stored if the consumer's offsets refer to a topic that has since been recreated or truncated.
 pub(super) const INVALIDATED: i64 = -1;
 
 /// A consumer's position in one partition.

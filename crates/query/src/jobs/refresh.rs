@@ -17,7 +17,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// A fingerprint of the inputs of a view's query.
 #[derive(PartialEq, Eq)]
 pub(super) struct RefreshInputs {
-    /// The modification counters of all fragments that the query reads.
+    /// The modification counter of each fragment that the query reads.
     versions: Vec<(FragmentId, u64)>,
     /// The text of the query and of the views that it uses.
     queries: Vec<String>,
@@ -73,7 +73,7 @@ async fn run_refresh(engine: &Arc<EngineShared>, catalog: &Catalog, id: Relation
     finish_transaction(session, done.map(drop)).await
 }
 
-/// Returns the current inputs of a view's query, or `None` if they can change without this node noticing.
+/// Returns the current inputs of a view's query, or `None` if this node cannot detect every change to them.
 fn current_inputs(engine: &Arc<EngineShared>, catalog: &Arc<Catalog>, id: RelationId) -> Option<RefreshInputs> {
     if !engine.cluster.nodes().is_empty() {
         return None;

@@ -24,7 +24,7 @@ const OFFSET_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of dead-lettered records retried per batch.
 const RETRY_BATCH_SIZE: usize = 100;
 
-/// The last column of the dead-letter table, unless an older release created the table.
+/// The column of the dead-letter table that holds the record's key. Tables created by older releases lack it.
 const RECORD_KEY: &str = "record_key";
 
 /// A consumer's open subscription to a topic.
@@ -77,7 +77,8 @@ impl Subscription {
                 retry(batch).await?;
                 let started = Instant::now();
                 let positions = refresh_positions(batch, &*broker, at).await?;
-                // With many partitions or a distant broker, limit this to about a tenth of the time.
+                // With many partitions or a high-latency broker, limit offset refreshes to about a tenth of the elapsed
+                // time.
                 let next_refresh = Instant::now()
                     + (10 * started.elapsed()).clamp(OFFSET_REFRESH_INTERVAL, 10 * OFFSET_REFRESH_INTERVAL);
                 let reader = match last.filter(|last| next_offsets(&last.positions) == next_offsets(&positions)) {
@@ -89,7 +90,7 @@ impl Subscription {
         };
         let fetched = this.reader.fetch().await?;
         batch.process(&mut this.positions, &decode_records(batch, fetched.records)?).await?;
-        // The last records may be followed by offsets that have no record.
+        // Advance to the reader's offsets, because the last records may be followed by offsets that have no record.
         let mut passed = this.positions.clone();
         for (position, offset) in passed.values_mut().zip(fetched.offsets) {
             position.next = offset;
@@ -120,7 +121,8 @@ async fn refresh_positions(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTo
     let stored = offsets::read(&session.begin_statement().await?, batch.consumer).await;
     let stored = finish_transaction(session, stored).await?;
     let extents = broker.extents(&at.name).await?;
-    // A partition's end never moves backwards within one topic. If one has, no partition's offset can be trusted.
+    // A partition's end offset never decreases. If one has, the topic was recreated, and the offsets of all partitions
+    // are invalid.
     let is_recreated =
         (0..).zip(&extents).any(|(partition, extent)| stored.get(&partition).is_some_and(|old| extent.end < old.end));
     let (mut positions, mut gaps, mut seeks) = (Positions::new(), vec![], vec![]);

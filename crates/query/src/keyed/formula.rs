@@ -62,7 +62,7 @@ impl Formula {
     /// Substitutes the parameter values.
     ///
     /// # Errors
-    /// Any error from `given`.
+    /// Any error from looking up or converting a parameter value.
     pub(super) fn bind_parameters(&self, given: &impl Fn(usize) -> Result<Value>) -> Result<SiteExpr> {
         Ok(match self {
             Formula::Column(position, ty) => SiteExpr::Column { source: 0, position: *position, ty: ty.clone() },

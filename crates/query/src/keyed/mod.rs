@@ -1,9 +1,9 @@
 //! Keyed statements: single-table `SELECT columns`, `UPDATE` and `DELETE` whose `WHERE` equates every key column to a
 //! literal or parameter. They run directly against storage, without the planner or optimizer.
 //!
-//! Invariant: the result is the same as on the general path. A statement that is not certainly of this form falls back
-//! to that path. Under READ COMMITTED the latest version of the locked row can be modified directly, because the key
-//! alone decides whether it qualifies.
+//! Invariant: the result is the same as with the full planner. A statement that is not certainly of this form falls
+//! back to the planner. Under READ COMMITTED the latest version of the locked row can be modified directly, because the
+//! key alone determines whether the row matches.
 
 mod bind;
 mod formula;

@@ -46,8 +46,8 @@ pub(crate) fn first_of(micros: i64) -> String {
     of_ticks(ticks(micros), 1 << 63).to_string()
 }
 
-/// Derives an event ID for a broker record that has none. It has the record's time, with the topic, partition and
-/// offset in place of the fraction and random bits.
+/// Derives an event ID for a Kafka record that has none. The ID contains the record's timestamp, with the topic,
+/// partition and offset in place of the fraction and random bits.
 pub(crate) fn of_record(topic: &str, record: &Record) -> String {
     // Use FNV-1a, because the hash must be stable across releases.
     let topic = topic.bytes().fold(0x811c_9dc5, |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));

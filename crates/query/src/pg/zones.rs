@@ -37,7 +37,7 @@ pub(crate) fn is_zone_dependent(ty: &SqlType) -> bool {
     }
 }
 
-/// Returns true if parsing `given` as this type depends on the session's time zone or date order.
+/// Returns true if parsing the text as this type depends on the session's time zone or date order.
 pub(crate) fn is_session_dependent(ty: &SqlType, given: &str) -> bool {
     match ty {
         SqlType::Array(item) => has_date(item),

@@ -26,7 +26,7 @@ pub(crate) fn check_before_binding(statement: &Statement, catalog: &Catalog, rol
     let check_named_owner =
         |name: &ObjectName| relation_name(name).map_or(Ok(()), |name| check_owner(catalog, role, &name));
     match statement {
-        // Otherwise any role could access everything that the site's login can access.
+        // Without this check, any role could read everything that the site's credentials allow.
         Statement::ImportSchema { .. } => check_administrator(catalog, role, "adopt tables of a site"),
         Statement::SetOwner { name, kind: Owned::Consumer, .. } => check_consumer_owner(catalog, role, name),
         Statement::AlterSequence { name, .. } | Statement::SetOwner { name, .. } => check_owner(catalog, role, name),
@@ -101,8 +101,8 @@ fn check_not_dropping_own_role(command: &CatalogCommand, identity: &Identity) ->
 /// Checks that `role` may apply a catalog command. Missing objects pass the check, and the catalog reports them later.
 fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<()> {
     match command {
-        // The statement's other commands check the privileges on the table, but only if it exists. Until then it counts
-        // as a table of the bootstrap role on which nothing was granted.
+        // If the blob table exists, the statement's other commands check the privileges on it. Otherwise treat it as a
+        // table that the bootstrap role owns and on which nothing is granted.
         CatalogCommand::CreateBlobs
             if catalog.table(BLOBS_TABLE).is_some() || catalog.has_privileges_of_role(role, BOOTSTRAP_ROLE) =>
         {
@@ -201,7 +201,7 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         | CatalogCommand::SetRefresh { name, .. } => check_owner(catalog, role, name),
         CatalogCommand::CreateConsumer { definition, .. } => {
             check_schema_create(catalog, role)?;
-            // From now on, every write to the topic also writes on behalf of the consumer.
+            // Require REFERENCES, because every later write to the topic also writes to the consumer's queue table.
             check_privileges(catalog, role, &definition.topic, Privileges::SELECT.union(Privileges::REFERENCES))?;
             check_consumer_owner(catalog, role, &definition.name)
         }
@@ -301,7 +301,7 @@ fn check_create_table(new: &NewTable, catalog: &Catalog, role: &str) -> Result<(
         | NewFragmentation::Range(_)
         | NewFragmentation::Hash(_) => None,
     };
-    // Colocation constrains the parent table as a foreign key does, so it also requires REFERENCES.
+    // Co-location constrains the parent table as a foreign key does, so it also requires REFERENCES.
     let parents = new.foreign_keys.iter().map(|key| &key.parent).chain(derived);
     parents
         .filter(|parent| **parent != new.name)

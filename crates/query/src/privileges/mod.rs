@@ -4,12 +4,13 @@
 //!
 //! - A statement, prepared or not, is checked at execution time as the session's current role ([`Identity`]).
 //! - Names are resolved in the transaction's catalog, but privileges come from the latest catalog, however old the
-//!   transaction is ([`Footing`]).
+//!   transaction is ([`AuthorizationContext`]).
 //! - The relations that a view reads are checked as the view's owner.
 //! - DDL is checked per catalog command ([`definitions`]), so no statement can bypass the check.
 //!
-//! For a superuser the check costs three pointer comparisons ([`SuperuserCache`]), provided that every view's owner is also
-//! a superuser. For other roles it costs as many again after the first check ([`PrivilegeCheckCache`]).
+//! For a superuser the check costs three pointer comparisons ([`SuperuserCache`]), provided that every view's owner is
+//! also a superuser. For other roles, each check after the first costs three more comparisons
+//! ([`PrivilegeCheckCache`]).
 
 mod definitions;
 mod grants;
@@ -81,7 +82,8 @@ impl AuthorizationContext {
 }
 
 /// Caches whether privilege checks can be skipped for a role in one context. They can if the role and all view owners
-/// are superusers. Even a superuser cannot read through a view what its owner cannot read.
+/// are superusers. Owners matter because even a superuser's query fails if a view's owner cannot read the view's
+/// tables.
 #[derive(Default)]
 pub(crate) struct SuperuserCache(Option<(AuthorizationContext, Arc<str>, bool)>);
 

@@ -41,7 +41,7 @@ impl AnalyzerRule for ThreeValuedAny {
     }
 }
 
-/// Corrects an expression that only needs to be true for the right rows.
+/// Corrects a filter or join condition, in which false and NULL have the same effect.
 fn correct_condition(expr: Expr) -> Result<Transformed<Expr>> {
     expr.transform_down(|expr| {
         if matches!(expr, Expr::BinaryExpr(BinaryExpr { op: Operator::And | Operator::Or, .. })) {
@@ -82,7 +82,8 @@ fn array_of(expr: &Expr) -> Option<&Expr> {
 static ANY_RESULT: LazyLock<ScalarUDF> =
     LazyLock::new(|| ScalarUDF::from(AnyResult { signature: Signature::any(2, Volatility::Immutable) }));
 
-/// Takes the result of an ANY that ignored NULL elements, and the array. Returns the result that SQL defines.
+/// The correcting function. It takes the result of an ANY that ignored NULL elements, and the array, and returns the
+/// result that SQL defines.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct AnyResult {
     signature: Signature,

@@ -478,8 +478,8 @@ impl<'a> Rewriter<'a> {
         Ok((Expr::Exists(Exists { subquery, negated: true }), true))
     }
 
-    /// Returns true if an EXISTS or IN subquery needs the apply function. DataFusion converts it to a join only in a
-    /// filter, and only if its correlation can be pulled up.
+    /// Returns true if an EXISTS or IN subquery needs the apply function. DataFusion converts such a subquery to a join
+    /// only in a filter, and only if its correlated predicates can be pulled up.
     fn must_apply_predicate(&self, subquery: &Subquery) -> Result<bool> {
         if self.enclosing_node != EnclosingNode::Filter {
             return Ok(true);
@@ -538,7 +538,7 @@ impl<'a> Rewriter<'a> {
                                 args.push(if self.schema.has_column(&column) {
                                     Expr::Column(column.clone())
                                 } else {
-                                    // The column belongs to a query further out.
+                                    // The column belongs to a more distant enclosing query.
                                     Expr::OuterReferenceColumn(field.clone(), column.clone())
                                 });
                                 outer.push((column, name.clone()));

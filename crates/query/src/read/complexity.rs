@@ -44,7 +44,7 @@ fn column_sizes(plan: &LogicalPlan, nodes: &mut usize) -> Result<Vec<usize>> {
         sizes.resize(input.schema().fields().len(), 0);
         inputs.push((input.schema(), sizes));
     }
-    // Counts an expression's own nodes, and the nodes that inlining its columns would add.
+    // Returns the number of nodes in an expression, and the number of nodes that inlining its columns would add.
     let measure = |expr: &Expr| -> Result<(usize, usize)> {
         let (mut own, mut inlined) = (0, 0usize);
         expr.apply(|e| {

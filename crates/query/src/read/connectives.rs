@@ -1,10 +1,10 @@
-//! Keeps DataFusion from deriving a sort order for AND and OR.
+//! Prevents DataFusion from deriving a sort order for AND and OR.
 //!
 //! DataFusion assumes that both operators preserve the order of their operands. That is wrong if an operand is NULL:
-//! over ascending ids, `id > 2 OR NULL` is NULL first and true afterwards, although NULL sorts last.
+//! over ascending IDs, `id > 2 OR NULL` is NULL first and true afterwards, although NULL sorts last.
 //!
-//! Invariant: wherever the physical planner could use the order of such an expression, it sees an opaque function.
-//! This runs after localization, so it does not change what is pushed to sites.
+//! Invariant: wherever the physical planner could use the order of such an expression, the expression is wrapped in an
+//! opaque function. This rewrite runs after localization, so it does not change what is pushed down to sites.
 
 use crate::expressions;
 use crate::pg::functions::plain;
@@ -12,7 +12,7 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 
-/// Returns the plan with the order of AND and OR hidden, or `None` if the plan needs no change.
+/// Returns the plan with AND and OR expressions wrapped in an opaque function, or `None` if the plan needs no change.
 ///
 /// # Errors
 /// Fails if the plan cannot be rebuilt.

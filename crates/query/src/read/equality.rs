@@ -57,7 +57,7 @@ impl AnalyzerRule for EqualByKey {
 }
 
 fn has_key(ty: Option<SqlType>) -> bool {
-    // Equal network addresses have the same representation, so they need no key.
+    // Equal `inet` values have the same representation, so they need no key.
     matches!(ty, Some(SqlType::Interval | SqlType::Jsonb))
 }
 

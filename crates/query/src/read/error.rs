@@ -94,7 +94,7 @@ fn map_schema(error: &SchemaError) -> Error {
                 return Error::unsupported("this form of correlated subquery with IN, ANY or ALL is not supported")
                     .hint("Use EXISTS or a join instead.");
             }
-            // The name is shared by several columns, which were renamed internally.
+            // Several columns have this name, and were renamed internally.
             if valid_fields.iter().filter(|v| v.name != field.name && shown(&v.name) == field.name).count() > 1 {
                 return Error::new(
                     ErrorKind::AmbiguousColumn,
@@ -222,7 +222,7 @@ fn classify_message(message: &str) -> Error {
     classify_message_or(message, ErrorKind::Internal)
 }
 
-/// Classifies an error by its message text. Uses `otherwise` if no pattern matches.
+/// Classifies an error by its message text. Uses the given default kind if no pattern matches.
 fn classify_message_or(message: &str, otherwise: ErrorKind) -> Error {
     let unmarked = crate::pg::rewrite::names::without_marks(message);
     let text = first_line(&unmarked);

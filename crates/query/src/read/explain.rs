@@ -207,7 +207,7 @@ impl Report<'_> {
         let list = if kept.is_empty() { "none".to_owned() } else { kept.join(", ") };
         let mut line = format!("Fragments of {name}: {} of {} ({list})", r.kept.len(), r.total);
         if r.kept.len() < r.total && !r.predicates.is_empty() {
-            line.push_str(&format!(", others dropped by {}", r.predicates.join(" AND ")));
+            line.push_str(&format!(", others pruned by {}", r.predicates.join(" AND ")));
         }
         line
     }

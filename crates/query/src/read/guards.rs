@@ -17,7 +17,7 @@ use datafusion::logical_expr::expr::{Case, ScalarFunction};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, lit};
 use datafusion::optimizer::AnalyzerRule;
 
-/// The analyzer rule that keeps fallible branches behind their conditions.
+/// The analyzer rule that ensures that a fallible branch is evaluated only if its condition holds.
 #[derive(Debug)]
 pub(crate) struct GuardedBranches;
 

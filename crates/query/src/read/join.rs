@@ -1,9 +1,9 @@
-//! Reduction through joins of colocated tables.
+//! Fragment pruning (reduction) through joins of co-located tables.
 //!
 //! Invariant: a fragment is pruned only if none of its rows can match in *any* remaining fragment of the other table,
 //! and the join discards unmatched rows (both sides of an inner join, the inner side of an outer or semi join).
 //!
-//! For example, let `c` be derived from `p` on `c.x = p.y`, and let the join condition be `c.x = p.y`. A row in
+//! For example, let `c` be co-located with `p` on `c.x = p.y`, and let the join condition be `c.x = p.y`. A row in
 //! fragment i of `c` can only match rows in the parent fragment named by i's bounds. If reduction prunes that fragment
 //! of `p`, the join finds no match for any row of i.
 

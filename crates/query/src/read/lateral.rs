@@ -136,7 +136,7 @@ impl<'l> InlinedSubquery<'l> {
     }
 
     /// Rewrites an expression over a node of the subquery to use the columns of `plan`. Returns `None` if it references
-    /// a query further out.
+    /// a more distant enclosing query.
     fn rebase_expr(&self, input: &LogicalPlan, expr: &Expr) -> Result<Option<Expr>> {
         let mut is_local = true;
         let moved = expr.clone().transform(|e| {

@@ -4,7 +4,7 @@
 //! values, the scan looks up each one instead of reading the whole fragment.
 //!
 //! Invariant: a lookup returns a superset of the rows that the filtered full scan would return, in the same order.
-//! Wasted work is bounded: if too many rows match for an index to pay off, they are discarded and the full scan runs
+//! Wasted work is bounded: if so many rows match that a full scan is cheaper, they are discarded and the full scan runs
 //! instead.
 
 use super::access::AccessPath;

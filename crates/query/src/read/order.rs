@@ -1,9 +1,9 @@
 //! Preserves the order of a sorted subquery where it is observable.
 //!
-//! In SQL a subquery's rows are unordered, so the planner removes its sort. PostgreSQL passes rows on in the order
-//! produced, and queries rely on that: `SELECT * FROM (SELECT … ORDER BY x) s LIMIT 2`, `string_agg` over such a
-//! subquery, or a filter around it. This module pulls the sort up from the subquery to the consumer that observes the
-//! order: a LIMIT, an order-sensitive aggregate or window function, or the client.
+//! In SQL a subquery's rows are unordered, so the planner removes its sort. PostgreSQL preserves the order in which a
+//! subquery produces its rows, and queries rely on that: `SELECT * FROM (SELECT … ORDER BY x) s LIMIT 2`, `string_agg`
+//! over such a subquery, or a filter around it. This module pulls the sort up from the subquery to the consumer that
+//! observes the order: a LIMIT, an order-sensitive aggregate or window function, or the client.
 //!
 //! Invariant: only a sort written in the query is pulled up, and only through nodes that PostgreSQL executes row by
 //! row. The plan's output columns do not change.

@@ -1,7 +1,7 @@
-//! Partition-wise joins of colocated tables (Özsu & Valduriez, section 4.2.2: joins of horizontally fragmented
+//! Partition-wise joins of co-located tables (Özsu & Valduriez, section 4.2.2: joins of horizontally fragmented
 //! relations).
 //!
-//! If rows can only match within pairs of colocated fragments, `(A1 ∪ A2) ⋈ (B1 ∪ B2)` equals `(A1 ⋈ B1) ∪ (A2 ⋈ B2)`.
+//! If rows can only match within pairs of co-located fragments, `(A1 ∪ A2) ⋈ (B1 ∪ B2)` equals `(A1 ⋈ B1) ∪ (A2 ⋈ B2)`.
 //! Each join then reads one site and builds a smaller hash table, and the joins run in parallel.
 //!
 //! Invariant: every fragment read on either side is in exactly one pair. No row is lost, joined twice, or reported as

@@ -310,7 +310,7 @@ fn intersect_domains(a: &Domain, b: &Domain) -> Domain {
     }
 }
 
-/// Returns the tighter of two bounds. `wanted` is how the tighter bound compares with the other.
+/// Returns the tighter of two bounds. The last argument is how the tighter bound compares with the other.
 fn tighter(a: &Bound<Value>, b: &Bound<Value>, wanted: Ordering) -> Bound<Value> {
     match (a, b) {
         (Bound::Unbounded, other) | (other, Bound::Unbounded) => other.clone(),

@@ -37,7 +37,7 @@ pub(super) fn rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let (before, after) = (FilterPushdown::new().name().to_owned(), post.name().to_owned());
     let safe: Arc<dyn PhysicalOptimizerRule + Send + Sync> = Arc::new(SafeFilterPushdown(post));
     let mut rules = PhysicalOptimizer::new().rules;
-    // Fragment scans accept no predicates in the first of the two passes, so remove it.
+    // DataFusion runs filter pushdown twice. Remove the first pass, in which fragment scans accept no predicates.
     rules.retain(|rule| rule.name() != before || rule.name() == after);
     for rule in rules.iter_mut().filter(|r| r.name() == after) {
         *rule = safe.clone();

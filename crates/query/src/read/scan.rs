@@ -254,8 +254,8 @@ fn properties(
         Some(index) => &index.columns,
         None => &table.key,
     };
-    // The ordering covers the leading key columns that are read and that Arrow sorts as the store does. That excludes
-    // floats (-0 and NaN differ) and arrays.
+    // The ordering covers the leading key columns that are read and that Arrow sorts in the same order as the storage
+    // engine. That excludes floats (-0 and NaN differ) and arrays.
     let ordering = order.iter().map_while(|id| {
         let position = table.position(*id)?;
         let at = columns.iter().position(|c| *c == position)?;

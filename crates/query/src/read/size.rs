@@ -13,7 +13,7 @@ use datafusion::logical_expr::{LogicalPlan, TableScan};
 
 /// Row count up to which one task is as fast as several, given the cost of starting tasks and exchanging data.
 const MAX_SINGLE_TASK_ROWS: u64 = 1 << 16;
-/// One index value is assumed to match one in this many rows, because indexed columns are usually selective.
+/// Assumed number of distinct values in an indexed column. Indexed columns are usually selective.
 const ASSUMED_DISTINCT_VALUES: u64 = 1000;
 
 /// Returns true if a localized plan reads few rows.

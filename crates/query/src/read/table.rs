@@ -151,8 +151,8 @@ impl TableProvider for AtollTable {
 }
 
 impl AtollTable {
-    /// Returns an upper bound on the distinct values of a foreign key column: the parent's row count. This lets the
-    /// planner see that a join on the column keeps all rows. Returns `None` if there is no such foreign key.
+    /// Returns an upper bound on the distinct values of a foreign key column: the parent's row count. From this bound,
+    /// the planner infers that a join on the column retains all rows. Returns `None` if there is no such foreign key.
     fn max_distinct_values(
         &self,
         column: usize,
@@ -164,8 +164,8 @@ impl AtollTable {
         let key = self.table.foreign_keys.iter().find(|key| key.columns == [id])?;
         let catalog = txn.catalog();
         let parent = catalog.tables.get(&key.parent)?;
-        // Count only the parent fragments that are colocated with these. For any other parent, or a fully replicated
-        // one, count all fragments.
+        // Count only the parent fragments that are co-located with the scanned fragments. If the parent is not
+        // co-located, or is fully replicated, count all of its fragments.
         let colocated: Vec<FragmentId> = fragments
             .iter()
             .filter_map(|at| match self.table.fragments[*at].bounds {

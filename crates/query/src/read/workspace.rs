@@ -109,10 +109,10 @@ impl Workspace {
         settings.sql_parser.parse_float_as_decimal = true;
         // Keep subquery sorts. See the `order` module.
         settings.sql_parser.enable_subquery_sort_elimination = false;
-        // Statistics only count rows. A scan's order is still useful for `ORDER BY key LIMIT n`.
+        // Do not give up repartitioning to preserve a scan's order. The order is still used for `ORDER BY key LIMIT n`.
         settings.optimizer.prefer_existing_sort = false;
-        // While one of several aggregates has seen only NULLs, DataFusion 55 wrongly filters out rows that the others
-        // do not need.
+        // If one of several aggregates has seen only NULLs, DataFusion 55 builds the dynamic filter from the other
+        // aggregates alone, and wrongly discards rows.
         settings.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
         // DataFusion 55 considers `x IS TRUE` nullable in only one of the two schemas that this check compares.
         settings.execution.skip_physical_aggregate_schema_check = true;
@@ -170,8 +170,8 @@ impl Workspace {
         let planned = match planner.create_physical_plan(plan, state).await {
             Err(error) => {
                 // DataFusion 55 treats its own sorted streams as unsorted, and fails to merge them, if a sort key
-                // compares a function result (`ORDER BY length(s) < 3, id`). A sort that is not partitioned needs no
-                // merge.
+                // compares a function result (`ORDER BY length(s) < 3, id`). Retry with an unpartitioned sort, which
+                // needs no merge.
                 tracing::debug!(%error, "could not create physical plan, retrying without partitioned sorts");
                 let mut state = state.clone();
                 state.config_mut().options_mut().optimizer.repartition_sorts = false;

@@ -53,7 +53,7 @@ pub(crate) struct SessionView {
 
 impl fmt::Debug for SessionView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Access").field("process_id", &self.process_id).finish_non_exhaustive()
+        f.debug_struct("SessionView").field("process_id", &self.process_id).finish_non_exhaustive()
     }
 }
 
@@ -83,8 +83,8 @@ impl SessionView {
 /// Blocks on a future inside a SQL function. The runtime moves the thread's other tasks elsewhere in the meantime.
 ///
 /// # Errors
-/// `SerializationFailure` on a thread that must not block. This happens if a statement was classified as brief, but a
-/// schema change has made it call such a function.
+/// `SerializationFailure` on a thread that must not block. This happens if a statement was classified as safe to run
+/// inline on the event loop, but a schema change has made it call such a function.
 fn block_on_in_function<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
     if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
         return Err(Error::new(ErrorKind::SerializationFailure, "table definition was changed concurrently")

@@ -1,7 +1,7 @@
 //! A session's advisory locks, both session-level and transaction-level.
 //!
-//! A lock is acquired from the node once, however often the session requests it. It is released when its last hold
-//! ends.
+//! Each time the session acquires a lock, it records a hold. Only the first hold requests the lock from the node, and
+//! the lock is released when its last hold ends.
 //!
 //! Invariant: the session holds every lock that it has recorded, or its next statement fails. After the cluster's term
 //! changes, all locks are reacquired before anything else runs.
@@ -38,7 +38,7 @@ struct HeldLocks {
     term: u64,
 }
 
-/// One hold of a lock.
+/// One acquisition of a lock. A session can acquire the same lock several times.
 struct LockHold {
     lock: AdvisoryLock,
     /// For a transaction-level lock, the number of savepoints when it was acquired.

@@ -1,6 +1,7 @@
 //! Blob metadata rows, which the front end writes after it has stored the blob's bytes.
 //!
-//! Invariant: returning a blob to a client protects it from the sweeper for a day, whether or not it already existed.
+//! Invariant: the sweeper, which deletes unreferenced blobs, retains a blob for a day after it is returned to a client.
+//! This holds whether or not the blob already existed.
 
 use super::SqlSession;
 use crate::clock;
@@ -8,7 +9,7 @@ use atoll_model::{BLOBS_TABLE, Blob, CatalogCommand, Error, ErrorKind, Result, R
 use atoll_ports::cluster::{FragmentRef, TableLock};
 use atoll_ports::site::RowChange;
 
-/// The position of `unused_since`.
+/// The position of the `unused_since` column in the blobs table.
 const UNUSED_SINCE: usize = 6;
 
 impl SqlSession {
@@ -59,7 +60,7 @@ impl SqlSession {
         Ok(self.row_of_blob(id).await?.map(|(blob, _)| blob))
     }
 
-    /// Returns a blob, paired with true if the sweeper has not marked it as unused.
+    /// Looks up a blob. The flag in the result is true if the sweeper has not marked the blob as unused.
     async fn row_of_blob(&mut self, id: &str) -> Result<Option<(Blob, bool)>> {
         let txn = self.transaction()?;
         txn.begin_statement().await?;

@@ -54,7 +54,7 @@ pub(crate) struct Bound {
     pub(crate) tally: Mutex<Weak<StatementEntry>>,
     /// The cached optimized plan of a query.
     cached: Mutex<Option<Arc<OptimizedQuery>>>,
-    /// The cached result cache policy for this statement.
+    /// The memoized policy for caching this statement's results.
     pub(super) lifetimes: CachePolicyMemo,
 }
 
@@ -500,7 +500,8 @@ impl Binder<'_> {
         dml::returned_columns(self.state, self.catalog, ast, with).await
     }
 
-    /// Like `bind_change`, for a query with DML in its body or its WITH clause.
+    /// Infers the parameter types of a query that has DML in its body or its WITH clause, and returns its result
+    /// columns.
     async fn bind_with(&self, query: &Query, inferred: &mut BTreeMap<usize, SqlType>) -> Result<Vec<ResultColumn>> {
         let mut scope = query.with.clone().map(|with| With { cte_tables: vec![], ..with });
         for cte in query.with.iter().flat_map(|w| &w.cte_tables) {

@@ -44,7 +44,7 @@ pub(super) struct CacheLookup {
 #[derive(PartialEq, Eq, Hash, Debug)]
 struct Key {
     sql: Arc<str>,
-    /// The parameter types and values in debug format, which differs whenever they do.
+    /// The parameter types and values in `Debug` format. Different parameters always produce different strings.
     params: String,
     who: Identity,
     catalog: CatalogVersion,
@@ -136,7 +136,7 @@ impl ResultCache {
         self.entries.iter().filter(|(key, _)| is_visible(&key.who.current_user)).map(row).collect()
     }
 
-    /// Returns the cached result for a lookup, if it is what the statement would compute now.
+    /// Returns the cached result for a lookup, unless it has expired or a fragment that it read has changed.
     pub(super) async fn find(
         &self,
         lookup: &CacheLookup,
@@ -242,7 +242,7 @@ impl SqlSession {
             || bound.locks
             || bound.materializes_ctes
             || txn.options().isolation != Isolation::ReadCommitted
-            // A committed write may not be visible at every site yet.
+            // With site-level read consistency, a committed write may not be visible at every site yet.
             || txn.options().read_consistency == ReadConsistency::Site
             || txn.has_writes()
             || params.iter().any(|value| matches!(value, Value::Text(text) if is_relative_time(text)))
@@ -262,7 +262,8 @@ impl SqlSession {
         let Some(site) = catalog.service_of(SiteEngine::Redis) else {
             return Ok(Some(CacheLookup { key, ttl, server: None }));
         };
-        // Versions of fragments in external databases restart with the process, so the key includes the incarnation.
+        // Version numbers of fragments in external databases are reset when the process restarts, so the key includes
+        // the incarnation.
         let incarnation = policy.reads_external_database.then_some(self.engine.cache.incarnation);
         let text = format!("{} {} {incarnation:?} {key:?}", env!("CARGO_PKG_VERSION"), key.who.zone.name());
         Ok(Some(CacheLookup { key, ttl, server: Some((self.engine.external.services()?.cache(site)?, text)) }))

@@ -27,7 +27,7 @@ pub(crate) struct CallStats {
     rows: AtomicU64,
     fragments: AtomicU64,
     sites: AtomicU64,
-    /// The total duration of all calls in microseconds. `longest` is the maximum.
+    /// The total duration of all calls in microseconds.
     total: AtomicU64,
     longest: AtomicU64,
     histogram: [AtomicU64; BUCKET_COUNT],

@@ -31,7 +31,7 @@ pub(crate) struct SequenceValues {
     pub(crate) last: Option<i64>,
 }
 
-/// An internal column name that no expression can reference by accident.
+/// The name of the row number column used to evaluate constant expressions. No expression can reference it by accident.
 const ROW: &str = "\u{1}row";
 
 /// The context of a running statement.

@@ -48,7 +48,7 @@ pub(crate) fn is_control(ast: &Ast) -> bool {
     )
 }
 
-/// Returns true if a control statement runs no other statement and waits for nothing but a commit.
+/// Returns true if a control statement runs no other statement and does not block, except on a commit.
 pub(super) fn is_brief(statement: &Statement) -> bool {
     let Statement::Sql(ast) = statement else { return false };
     matches!(

@@ -46,7 +46,8 @@ pub(crate) struct Cursor {
     pub(super) hold: bool,
     /// True once the declaring transaction has committed.
     held: bool,
-    /// The number of savepoints at declaration. Rolling back to one of them closes the cursor.
+    /// The number of savepoints that existed when the cursor was declared. Rolling back to one of them closes the
+    /// cursor.
     depth: usize,
 }
 
@@ -256,7 +257,7 @@ impl SqlSession {
         }
     }
 
-    /// Closes the cursors that were declared after the savepoint with index `at`.
+    /// Closes the cursors that were declared after the savepoint with the given index.
     pub(super) fn end_cursors_since(&mut self, at: usize) {
         self.cursors.retain(|_, c| c.held || c.depth <= at);
     }

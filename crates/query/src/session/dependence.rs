@@ -75,8 +75,8 @@ fn collect_dependencies(
                     views.push(view.id);
                 }
             }
-            // A WITH name can shadow a relation that its own query reads, so a name that matches a relation always
-            // counts as one.
+            // A WITH name can shadow a relation that the WITH query itself reads. A name that matches a relation is
+            // therefore always treated as that relation.
             (None, None) => has_other_inputs |= !defined.contains(&name) || name.starts_with("pg_"),
         },
         Err(_) => has_other_inputs = true,

@@ -8,7 +8,8 @@ use datafusion::sql::sqlparser::ast::Statement as Ast;
 use std::sync::Arc;
 
 impl SqlSession {
-    /// Binds the endpoint's statements, so that invalid names are reported now and not to the first client.
+    /// Binds the endpoint's statements, so that invalid names are reported when the endpoint is created instead of on
+    /// its first request.
     pub(super) async fn check_endpoint(&mut self, endpoint: &EndpointDefinition) -> Result<()> {
         // Error positions refer to the endpoint's statements, not to the text that the client sent.
         self.check_statements(endpoint).await.map_err(Error::without_position)

@@ -28,8 +28,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// Maximum number of cached planner states and of cached initial settings. There is one for each catalog in use and
-/// kind of session.
+/// Maximum number of entries in the cache of planner states, and in the cache of initial settings. Each combination of
+/// catalog and session identity needs one entry.
 const MAX_STATES: u64 = 64;
 
 /// Configuration of the SQL engine.
@@ -47,10 +47,11 @@ pub struct EngineOptions {
     pub statistics: bool,
 }
 
-/// The catalog's address, whether hidden columns are visible, and the session's identity.
+/// The key of a cached planner state: the catalog's address, whether hidden columns are visible, and the session's
+/// identity.
 type StateKey = (usize, bool, Identity);
 
-/// The catalog version, user, role, and the settings that the client requested.
+/// The key of cached initial settings: the catalog version, user, role, and the settings that the client requested.
 type StartupKey = (CatalogVersion, String, Option<String>, Vec<(String, String)>);
 
 /// State shared by all sessions.
@@ -172,7 +173,7 @@ impl EngineShared {
     ) -> Result<Box<SqlSession>> {
         let mut settings = self.settings_of(role, self.cluster.catalog().is_superuser(role));
         settings.set("application_name", Some(name))?;
-        // Internal sessions have negative process IDs, because those of clients are positive.
+        // Internal sessions have negative process IDs, so they cannot collide with the positive IDs of client sessions.
         let process_id = i32::try_from(relation.0).unwrap_or(i32::MAX);
         settings.save_as_defaults();
         Ok(self.session(-process_id, role, Arc::new(settings), vec![]))
@@ -290,7 +291,7 @@ impl Database for SqlEngine {
     }
 
     fn consumer_metrics(&self) -> Vec<ConsumerMetrics> {
-        // A former leader must not keep reporting its last values.
+        // A former coordinator must not keep reporting its last values.
         if self.0.cluster.is_cluster_coordinator() {
             self.0.jobs.consumers.snapshot(&self.0.cluster.catalog())
         } else {

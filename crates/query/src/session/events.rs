@@ -33,7 +33,7 @@ const SCAN_BATCH_SIZE: usize = 1024;
 pub(crate) struct Event {
     /// The event's ID.
     pub(crate) id: String,
-    /// The position of the fragment that stores the event and its pending entry.
+    /// The index of the fragment that stores the event and its entry in the consumer's queue table.
     at: usize,
 }
 
@@ -94,17 +94,18 @@ impl SqlSession {
             let range = KeyRange { lower: Bound::Included(vec![id(first)]), upper: Bound::Included(vec![id(last)]) };
             let key = topic.key_positions();
             let ids: HashSet<&str> = ids.into_iter().collect();
-            let is_requested = |row: &Row| matches!(key.first().map(|at| &row[*at]), Some(Value::Text(id)) if ids.contains(id.as_str()));
+            let is_requested = |row: &Row| matches!(key.first().map(|position| &row[*position]), Some(Value::Text(id)) if ids.contains(id.as_str()));
             taken.extend(scan_rows(&txn, &topic, at, range, None).await?.into_iter().filter(is_requested));
         }
-        // Each fragment has returned its own events in order, but those of different fragments interleave.
+        // The events are sorted within each fragment, but not across fragments.
         if let Some(&key) = topic.key_positions().first() {
             taken.sort_by(|a, b| id_text(&a[key]).cmp(id_text(&b[key])));
         }
         Ok(Events { topic, rows: taken })
     }
 
-    /// Returns the consumer's batch plan, or `None` if it must run once per event.
+    /// Returns the plan for processing a consumer's events in batches, or `None` if its statements must run once per
+    /// event.
     pub(crate) fn batch_plan(&self, catalog: &Catalog, consumer: &Consumer) -> Result<Option<BatchPlan>> {
         let state = self.state(&self.catalog(), false)?;
         Ok(BatchPlan::of(catalog, state.scalar_functions(), consumer))
@@ -143,7 +144,8 @@ impl SqlSession {
         let has_deferred_keys = batches.len() > 1 && has_deferred_keys(&self.catalog());
         for batch in batches {
             let relation = relation_of(&events.topic, batch)?;
-            // A single event runs the statements as written, so that only their own errors can reject it.
+            // For a single event, run the statements as written, so that an error caused by the batch rewrite cannot
+            // reject the event.
             let plan = plan.filter(|_| batch.len() > 1);
             for (at, statement) in consumer.statements.iter().enumerate() {
                 let batch_form = plan.map(|plan| &plan.statements[at]);
@@ -186,7 +188,7 @@ impl SqlSession {
         let mut cx = self.context(&txn, &bound, vec![])?;
         let mut state = read::with_rows(&cx.state, topic, events)?;
         if batch_form.is_some() {
-            // Events keep their order only while they stay in one partition.
+            // Events keep their order only while they stay in one DataFusion partition.
             let optimizer = &mut state.config_mut().options_mut().optimizer;
             optimizer.enable_round_robin_repartition = false;
             optimizer.repartition_file_scans = false;

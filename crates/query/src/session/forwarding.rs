@@ -1,8 +1,8 @@
 //! The `atoll.forwarding` setting, which notifies a routing client when it has sent a statement to the wrong node.
 //!
-//! Invariant: a statement counts as forwarded if it uses a fragment whose serving replicas are all on other nodes. This
-//! is only known after it has run, which for a query is after the last row. If the statement is rejected, its
-//! transaction fails, so it has no effect.
+//! Invariant: a statement counts as forwarded if it uses a fragment whose serving replicas are all on other nodes. The
+//! check runs after the statement has finished, which for a query is after the last row. If the statement is rejected,
+//! its transaction fails, so it has no effect.
 
 use super::SqlSession;
 use super::bound::{Bound, Kind};
@@ -62,7 +62,8 @@ struct ForwardingCheck {
     state: Arc<NodeState>,
     catalog: Arc<Catalog>,
     used: ReplicaUsage,
-    /// If statement statistics are off, replica usage must be read from the transaction.
+    /// The transaction to read replica usage from. Set only if statement statistics, which normally collect the usage,
+    /// are disabled.
     uncounted: Option<Weak<dyn Transaction>>,
 }
 

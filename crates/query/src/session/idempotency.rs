@@ -1,8 +1,10 @@
 //! Stored responses for idempotent requests. A retried request changes nothing and gets the original response.
 //!
 //! Invariant: a response is committed atomically with its request's writes. Looking up a response locks its key until
-//! the transaction ends, so concurrent duplicates are serialized. A broker commits independently. In that case the key
-//! is committed before the events are sent and the response afterwards, so events are never sent twice.
+//! the transaction ends, so concurrent duplicates are serialized.
+//!
+//! A broker commits independently. If a request sends events to a broker, its key is committed before the events are
+//! sent, and its response afterwards. The events are therefore never sent twice.
 
 use super::{SqlSession, control};
 use crate::broker::OutgoingEvents;
@@ -46,7 +48,7 @@ impl Effect {
     fn of_sql(ast: &Ast) -> Effect {
         match ast {
             Ast::StartTransaction { .. } | Ast::Commit { .. } | Ast::Rollback { .. } => Effect::TransactionControl,
-            // Each request has its own session, so EXECUTE can only run what the same request has prepared.
+            // Each request has its own session, so EXECUTE can only run a statement that the same request has prepared.
             Ast::Prepare { statement, .. } => Effect::of_sql(statement),
             Ast::Query(query) if !dml::changes_rows(query) => Effect::Repeatable,
             Ast::Explain { .. } => Effect::Repeatable,

@@ -1,8 +1,8 @@
-//! Session settings for leaderless tables. Two of them reflect what the session's transactions have done, so their
-//! values are stored in its [`SessionClock`] instead of with the other settings.
+//! Session settings for leaderless tables. The values of `atoll.session_clock` and `atoll.last_write` depend on the
+//! session's transactions, so they are stored in its [`SessionClock`] instead of with the other settings.
 //!
-//! Invariant: versions added by `SET atoll.session_clock` are required from the next statement on, and a rollback does
-//! not remove them.
+//! Invariant: from the statement after `SET atoll.session_clock` on, the session requires the versions that the SET
+//! added. A rollback does not remove them.
 
 use super::SqlSession;
 use atoll_model::leaderless::Clock;

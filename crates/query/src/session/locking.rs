@@ -197,7 +197,8 @@ struct LockTarget {
     alias: String,
     mode: LockMode,
     wait: LockWait,
-    /// The columns that locate and identify a row. `first` is their offset among the columns added to the query.
+    /// The columns that locate and identify a row. `column_offset` is their offset among the columns added to the
+    /// query.
     columns: Vec<usize>,
     first: usize,
 }
@@ -359,7 +360,7 @@ pub(crate) async fn run(cx: &StatementContext, query: &Query) -> Result<(Vec<Sql
         .hint("Retry the statement."))
 }
 
-/// Makes one attempt. Returns `None` if a row changed after the query read it.
+/// Runs the query and locks its rows once. Returns `None` if a row changed after the query read it.
 async fn attempt(cx: &StatementContext, catalog: &Catalog, query: &Query) -> Result<Option<(Vec<SqlType>, Vec<Row>)>> {
     let mut targets = targets(catalog, query)?;
     let mut keyed = query.clone();
@@ -403,7 +404,7 @@ async fn attempt(cx: &StatementContext, catalog: &Catalog, query: &Query) -> Res
             && found == limit
             && (kept.len() as u64) < end
         {
-            // Other transactions hold too many of these rows, so read more.
+            // Other transactions have locked too many of these rows, so read more.
             read_limit = Some(limit.saturating_mul(8));
             continue;
         }

@@ -36,7 +36,8 @@ impl SqlSession {
         let found = if with_data {
             let owner = catalog.owner_of(table.id);
             privileges::may_read(&view.query, &self.authorization_context(catalog.clone()), owner)?;
-            // Manual and automatic refreshes of one view must agree. Other views follow the session, as in PostgreSQL.
+            // A view with automatic refresh uses its stored settings, so that manual and automatic refreshes produce
+            // the same rows. Other views use the session's settings, as in PostgreSQL.
             let stored = view.settings.as_ref().filter(|_| view.refresh.is_some());
             let cx = self.context_as_role(&cx.txn, bound, owner, stored)?;
             self.rows_of_view(&cx, &view.query).await?

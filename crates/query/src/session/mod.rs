@@ -92,7 +92,7 @@ pub(crate) struct SqlSession {
     current: CurrentTransaction,
     /// The options of the transaction block, until its first statement fixes them.
     block_options: Option<BranchOptions>,
-    /// True if several statements arrived in one query string, and so form a block without BEGIN.
+    /// True if several statements arrived in one query string, and so form an implicit transaction block.
     is_implicit_block: bool,
     /// Statements prepared with PREPARE.
     sql_prepared: session_views::NamedStatements,
@@ -136,8 +136,8 @@ impl SqlSession {
         Ok(txn.clone())
     }
 
-    /// Returns the transaction for a statement. `reads_once` means that the statement is the only one in the
-    /// transaction, and only reads.
+    /// Returns the transaction for a statement. The flag is true if the statement is read-only and is the only one in
+    /// the transaction.
     fn statement_transaction(&mut self, reads_once: bool) -> Result<Arc<dyn Transaction>> {
         let txn = self.transaction()?;
         if reads_once {
@@ -232,7 +232,8 @@ impl SqlSession {
         if let Some(txn) = self.current.txn().filter(|_| !self.current.is_failed())
             && let Some(outgoing) = crate::broker::OutgoingEvents::take_from(&**txn)
         {
-            // The transaction has no other writes, so skip the commit, which could fail.
+            // The transaction only sends events to a broker and has no other writes. Roll it back instead of
+            // committing, because a commit could fail.
             self.current.rollback();
             return Box::pin(self.engine.external.send(outgoing?)).await.map(|()| true);
         }
@@ -455,7 +456,8 @@ impl Session for SqlSession {
 
     fn take_usage(&mut self) -> Usage {
         let mut replicas = std::mem::take(&mut *self.replica_usage.lock());
-        // For statements that are not counted, the replica usage is still recorded in the transaction.
+        // For statements that are excluded from the statistics, the replica accesses are still recorded in the
+        // transaction, so collect them too.
         replicas.extend(self.current.txn().into_iter().flat_map(|txn| txn.take_replica_accesses()));
         Usage { replicas, reads_followers: self.settings.read_consistency() == ReadConsistency::Follower }
     }

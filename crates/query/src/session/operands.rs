@@ -1,10 +1,10 @@
-//! Shortens `numeric` parameters with very many fractional digits when they are operands.
+//! Reduces the scale of `numeric` parameters that have very many fractional digits and are used as operands.
 //!
-//! Operators bring their operands to a common scale within 38 digits. A parameter such as 1/3 with 28 fractional
-//! digits would leave too little room for the other operand's integer part, and the statement would fail with 22003.
+//! Operators bring their operands to a common scale within 38 digits. A parameter such as 1/3 with 28 fractional digits
+//! would leave too little room for the other operand's integer part, and the statement would fail with 22003.
 //!
-//! Invariant: a shortened parameter compares with, and rounds to, every column, cast and literal of the statement
-//! exactly as the original does. Arithmetic sees at least [`KEPT_DIGITS`] fractional digits.
+//! Invariant: a truncated parameter gives the same result as the original when it is compared with, or rounded to the
+//! scale of, any column, cast or literal of the statement. Arithmetic uses at least [`KEPT_DIGITS`] fractional digits.
 
 use super::bound::Bound;
 use super::names;
@@ -20,7 +20,7 @@ use std::ops::ControlFlow;
 /// Minimum number of fractional digits that an operand keeps. This leaves room for any `bigint`.
 const KEPT_DIGITS: i8 = 18;
 
-/// Shortens the parameters that are operands of the statement.
+/// Reduces the scale of the parameters that are operands in the statement.
 pub(super) fn shorten(bound: &Bound, catalog: &Catalog, params: &mut [Value]) {
     let Statement::Sql(ast) = bound.statement.as_ref() else { return };
     if !params.iter().any(is_long) {
@@ -42,8 +42,8 @@ fn is_long(value: &Value) -> bool {
     }
 }
 
-/// Truncates a value to `kept` fractional digits. If nonzero digits are dropped, the last digit is made nonzero, so the
-/// value stays strictly between the same two numbers of a smaller scale.
+/// Truncates a value to `max_scale` fractional digits. If nonzero digits are dropped, the last digit is made nonzero,
+/// so the value stays strictly between the same two numbers of a smaller scale.
 fn truncate(value: &mut Value, kept: i8) {
     match value {
         Value::Numeric(unscaled, scale) if *scale > kept => {

@@ -1,6 +1,7 @@
-//! The cached form of a query: its optimized plan with unbound parameters, and its small plan if it has one.
+//! The cached form of a query: its optimized plan with unbound parameters and, if the query qualifies, its
+//! [`SmallPlan`], the fast path for queries over few rows.
 //!
-//! Invariant: it is valid for one catalog, identified by pointer.
+//! Invariant: a cached query is valid for one catalog, identified by pointer.
 
 use super::describe;
 use crate::dml::params;

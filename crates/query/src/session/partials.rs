@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// Approximate fixed overhead of an entry in bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 2048;
 
-/// The partial aggregate's plan, the identity that ran it, and the fragment's position.
+/// The key of a cached partial aggregate: its plan, the session identity that ran it, and the fragment's index.
 type Key = (Arc<(LogicalPlan, Identity)>, usize);
 
 struct CachedPartial {

@@ -16,7 +16,8 @@ use datafusion::sql::sqlparser::ast::Statement as Ast;
 use std::sync::Arc;
 
 impl SqlSession {
-    /// Prepares a client's statement, as an instance of a shared plan if possible.
+    /// Prepares a client's statement. If possible, reuses a shared plan whose parameters replace the statement's
+    /// constants.
     pub(super) async fn prepare_statement(
         &mut self,
         sql: Arc<str>,
@@ -46,7 +47,8 @@ impl SqlSession {
             bound::Binder { engine: &self.engine.read, state: &state, catalog: &catalog, identity: self.identity() };
         let (bound, columns) = binder.bind(statement, declared).await?;
         if matches!(bound.kind, Kind::Change) {
-            // Type inference ignores planning errors. If it was interrupted, its result must not be cached.
+            // Type inference ignores planning errors. If planning was interrupted, the inferred types are incomplete
+            // and must not be cached.
             read::check_planning().map_err(read::map_error)?;
         }
         let columns = self.session_result_columns(&bound.statement).unwrap_or(columns);
@@ -77,7 +79,8 @@ impl SqlSession {
         }
     }
 
-    /// Prepares a query as an instance of a shared plan in which its constants are parameters.
+    /// Prepares a query by turning its constants into parameters, so that queries that differ only in constants share
+    /// one plan.
     pub(super) async fn prepare_as_instance(&mut self, sql: &Arc<str>, statement: &Statement) -> Option<Arc<Prepared>> {
         let (general, constants) = constants::generalized(statement)?;
         let text: Arc<str> = general.to_string().into();

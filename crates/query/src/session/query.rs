@@ -1,7 +1,7 @@
-//! Query execution: tries the small plan first, and falls back to the general path.
+//! Query execution: tries the fast path (a small plan) first, and falls back to the general planner.
 //!
 //! Invariant: an error in the first batch is returned as the statement's error, so the statement can be retried before
-//! the client has seen anything.
+//! the client has received any rows.
 
 use super::bound::Bound;
 use super::context::{self, StatementContext};
@@ -55,8 +55,8 @@ impl SqlSession {
         }
         let (cx, bound, prepared) = (self.context(txn, bound, params)?, bound.clone(), prepared.clone());
         let general = Box::pin(async move { start_query(&cx, &bound.plan(&cx).await?, &prepared).await });
-        // A query expected to be brief started on a thread shared with other connections, so move it to the worker
-        // runtime.
+        // The query was expected to be short, so it started on a thread shared with other connections. Move it to the
+        // worker runtime.
         let Some(workers) = self.engine.workers.get().filter(|_| was_brief) else { return general.await };
         let task = {
             let _runtime_guard = workers.enter();
@@ -98,7 +98,7 @@ async fn start_query(cx: &StatementContext, plan: &LogicalPlan, prepared: &Prepa
 fn stream_result(prepared: &Prepared, schema: SchemaRef, stream: BatchStream) -> Result<Execution> {
     let types = context::types_of(&schema)?;
     check_result_types(prepared, types.iter())?;
-    // A parameter can give a result a larger scale than was described before its value was known.
+    // A parameter's value can give a column a larger scale than the one described to the client at prepare time.
     let mut columns = prepared.columns.clone();
     for (column, ty) in columns.iter_mut().zip(types) {
         if let SqlType::Numeric(Some((_, scale))) = ty

@@ -1,6 +1,7 @@
-//! Dispatches a prepared statement by its kind, and retries it after a catalog change, a lost site or a new term.
+//! Dispatches a prepared statement by its kind, and retries it after a catalog change, a site failure or a coordinator
+//! change.
 //!
-//! Invariant: a statement is retried only if it has had no lasting effect and the client has seen nothing.
+//! Invariant: a statement is retried only if it has had no lasting effect and the client has received no results.
 
 use super::SqlSession;
 use super::bound::{Bound, Kind};
@@ -17,13 +18,13 @@ use datafusion::sql::sqlparser::ast::Statement as Ast;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Maximum number of retries after concurrent DDL or a lost site.
+/// Maximum number of retries after concurrent DDL or a site failure.
 const MAX_ATTEMPTS: u32 = 10;
 
-/// The delay before a retry. After a lost site, it is multiplied by the number of attempts.
+/// The delay before a retry. After a site failure, it is multiplied by the number of attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Maximum time that a statement waits for the next term.
+/// Maximum time that a statement waits for a new coordinator.
 const TERM_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl SqlSession {
@@ -38,8 +39,8 @@ impl SqlSession {
             .downcast::<Bound>()
             .map_err(|_| Error::internal("statement was prepared by a different engine"))?;
         self.apply_pending_settings();
-        // Everything off the keyed fast path is boxed, here and in `run_bound`. This future is created for every
-        // statement, and is as large as the largest future that it contains.
+        // Futures outside the keyed fast path are boxed, here and in `run_bound`. This function's future is created for
+        // every statement, and is as large as the largest future that it contains.
         if matches!(bound.kind, Kind::Control) {
             return Box::pin(self.control(&bound, &prepared.sql, &params)).await;
         }
@@ -63,7 +64,8 @@ impl SqlSession {
                 Ok(()) => self.run_bound(&txn, &bound, prepared, &params).await,
                 Err(error) => Err(error),
             };
-            // DDL committed between the start of the statement and its table lock, which it now holds.
+            // If DDL committed before the statement acquired its table lock, restart the statement. The lock is still
+            // held.
             match done {
                 Err(e)
                     if e.is_before_any_effect() && attempt < MAX_ATTEMPTS && can_restart(&txn, &bound, reads_once) =>
@@ -71,7 +73,7 @@ impl SqlSession {
                     attempt += 1;
                     begin_result = txn.begin_statement().await;
                 }
-                // A replica's site is down. Nothing has been done yet, so retry without that replica.
+                // A replica's site is down. The statement has had no effect, so retry it without that replica.
                 Err(_) if is_first_statement && attempt < MAX_ATTEMPTS && txn.failed_replica_site().is_some() => {
                     attempt += 1;
                     let site = txn.failed_replica_site();
@@ -80,13 +82,14 @@ impl SqlSession {
                         self.engine.cluster.maintenance().wait_until_marked_stale(site).await?;
                     }
                     if attempt > 1 {
-                        // The health check still reached the site, as happens with a node that is about to stop.
+                        // The site passed the health check after the last attempt, as a node that is about to stop
+                        // does. Back off.
                         tokio::time::sleep(attempt * RETRY_DELAY).await;
                     }
                     txn = self.statement_transaction(reads_once)?;
                     begin_result = txn.begin_statement().await;
                 }
-                // The node is between terms and the statement had no effect, so retry it in the next term.
+                // The coordinator is changing and the statement had no effect, so retry it in the next term.
                 Err(e)
                     if is_first_statement
                         && is_between_terms(&e)
@@ -187,7 +190,7 @@ impl SqlSession {
     }
 }
 
-/// Returns true if a statement failed without effect because its node is no longer part of the term.
+/// Returns true if a statement failed without effect because of a coordinator change.
 fn is_between_terms(error: &Error) -> bool {
     error.kind() == ErrorKind::CoordinatorChanged && error.outcome() == Outcome::Determinate
 }

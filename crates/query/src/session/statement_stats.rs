@@ -186,7 +186,7 @@ impl StatementStats {
         call.sites = uses.chunk_by(|a, b| a.site == b.site).count() as u64;
         let now = clock::now();
         entry.stats.add(call, now);
-        // Queries on system views alone are left out of the history.
+        // Queries that read only system views are left out of the history.
         if call.failed || !uses.is_empty() {
             self.history.current.add(call, now);
             let mut replicas = self.replica_counts.lock();

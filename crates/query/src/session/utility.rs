@@ -103,7 +103,7 @@ impl SqlSession {
                         self.recheck_privileges(&commands, &checked, &identity)?;
                     }
                     self.engine.external.prepare(&txn.catalog(), &command).await?;
-                    // ALTER TABLE creates tables too, when it rewrites one.
+                    // Check the tag, because ALTER TABLE also creates a table when it rewrites one.
                     if definition.tag == "CREATE TABLE" {
                         self.notice_unreplicated(&txn.catalog(), &command);
                     }
@@ -128,7 +128,8 @@ impl SqlSession {
                         Error::new(ErrorKind::UndefinedTable, format!("relation \"{sequence}\" does not exist"))
                     })?;
                     self.engine.cluster.sequences().set_sequence(id, value, false).await?;
-                    // The sequence has a new id, but a restart does not affect `currval`.
+                    // RESTART gives the sequence a new ID. Carry its `currval` over, because a restart must not affect
+                    // it.
                     let mut values = self.sequences.lock();
                     let current = checked.sequence(&sequence).and_then(|old| values.by_sequence.get(&old.id).copied());
                     values.by_sequence.extend(current.map(|current| (id, current)));
@@ -141,8 +142,8 @@ impl SqlSession {
         Ok(())
     }
 
-    /// Rechecks privileges if the catalog has changed since `checked`. The first command acquires the catalog lock, and
-    /// may have waited for other DDL that changed them.
+    /// Rechecks privileges if the catalog has changed since `checked_catalog`. The first command acquires the catalog
+    /// lock, and may have waited for other DDL that changed the privileges.
     fn recheck_privileges(&self, steps: &[DdlStep], checked: &Arc<Catalog>, identity: &Identity) -> Result<()> {
         let now = self.engine.cluster.catalog();
         if now.version <= checked.version { Ok(()) } else { privileges::check_steps(steps, &now, identity) }
@@ -278,7 +279,8 @@ impl SqlSession {
             }
         };
         let ast = locking::without_locks(crate::session::sql::parse_one(&query)?);
-        // The generated row search references hidden columns, but a user's query must not see them.
+        // The generated query that selects the target rows references hidden columns. An INSERT's source query must not
+        // see them.
         let state = if matches!(statement, Ast::Insert(_)) { &cx.state } else { &cx.hidden };
         let plan = context::plan(state, ast).await?;
         let lines = cx.engine.explain(&cx.running_state(state, &plan), &plan, cx.txn.clone(), options).await?;

@@ -1,4 +1,4 @@
-//! VERIFY: returns the node's findings as rows.
+//! VERIFY: returns the inconsistencies that the node finds as rows.
 //!
 //! Invariant: the result has one row per finding, and each table's findings are followed by one row of kind `summary`.
 //! A script can count the other rows to see whether there are problems.
@@ -35,7 +35,8 @@ pub(crate) fn columns() -> Vec<ResultColumn> {
 impl SqlSession {
     /// Starts verifying tables, in separate transactions.
     pub(super) fn verify(&mut self, tables: Option<&[String]>, catalog: &Catalog) -> Result<Execution> {
-        // Earlier statements in the same query string would not be committed yet either.
+        // An implicit transaction is rejected too, because earlier statements in the query string are not committed
+        // yet.
         if self.current.is_explicit() || self.current.txn().is_some() {
             return Err(Error::new(ErrorKind::ActiveTransaction, "VERIFY cannot run inside a transaction block")
                 .detail("VERIFY checks committed data in separate transactions."));

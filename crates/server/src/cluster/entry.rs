@@ -1,7 +1,8 @@
-//! How a node becomes a cluster member: it founds a cluster, joins one, rejoins its own, or is already a member.
+//! The ways in which a node becomes a cluster member: it founds (creates) a cluster, joins one, rejoins its former
+//! cluster, or is already a member.
 //!
-//! Invariant: a node with a join list founds a cluster only at the request of `atoll init`. A node without one does so
-//! only after it has listened for a cluster that it already belongs to.
+//! Invariant: a node with a join list founds a cluster only at the request of `atoll init`. A node without a join list
+//! first waits briefly, in case a cluster that it already belongs to contacts it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,24 +23,24 @@ use crate::config::ServeConfig;
 /// How long a step of joining may take before the node reports that it is waiting.
 const EXPLAIN_DELAY: Duration = Duration::from_secs(1);
 
-/// The context that a node needs to enter a cluster.
+/// The context that a node needs to become a cluster member.
 pub(super) struct Entry<'a> {
     pub(super) config: &'a ServeConfig,
     pub(super) me: NodeId,
     pub(super) address: &'a str,
-    /// An embedded site, for the values that the node keeps outside of Raft.
+    /// An embedded site, used to access the node-local values that are stored outside Raft.
     pub(super) local_site: Arc<dyn Site>,
     pub(super) marks: &'a Marks,
     pub(super) bootstrap: &'a Bootstrap,
     /// Publishes the reason why the node does not serve clients yet.
     pub(super) availability: &'a watch::Sender<Availability>,
-    /// Makes the transport reject other clusters.
+    /// Sets the transport's cluster ID, so that it rejects requests from other clusters.
     pub(super) set_cluster: &'a (dyn Fn(ClusterId) + Send + Sync),
 }
 
 impl Entry<'_> {
-    /// Prepares a store without a cluster for rejoining, if the node turns out to be a member of one. Raft must not
-    /// run yet.
+    /// Detects whether a node whose store has no cluster is a member of one, and if so prepares the store for
+    /// rejoining. Raft must not be running yet.
     pub(super) async fn look_for_former_cluster(&self, has_peers: bool) -> Result<()> {
         if self.marks.phase() == Phase::Joining {
             return Ok(());
@@ -50,7 +51,8 @@ impl Entry<'_> {
             interrupted => interrupted,
         };
         let Some(former) = former else { return Ok(()) };
-        // The founder's own database from before the cluster is a restored copy. Any other would be hidden by joining.
+        // The store may be a backup of the founder's database from before the cluster existed. Any other store must be
+        // empty, because joining would hide its data.
         if self.marks.rejoining_cluster().is_none()
             && membership::bootstrap_state(&*self.local_site, self.me).await?.cluster != former.id
         {
@@ -61,7 +63,7 @@ impl Entry<'_> {
         self.marks.begin_rejoining(Some(former)).await
     }
 
-    /// Returns when the node is a voting member.
+    /// Founds, joins or rejoins a cluster as necessary. Returns once the node is a voting member.
     pub(super) async fn enter(&self, consensus: &Consensus) -> Result<ClusterId> {
         let members = consensus.members();
         let known = members.iter().filter(|member| member.node != self.me).map(|member| member.address.clone());
@@ -82,7 +84,7 @@ impl Entry<'_> {
             }
             return Ok(cluster);
         }
-        // A node that joins is marked as not having entered before it gets a log. A founder never is.
+        // A joining node records that it is not yet a member before it receives a log. A founder never records that.
         let was_founding = has_entered && members.len() == 1 && members[0].node == self.me;
         if was_founding || (seeds.is_empty() && self.config.join.is_empty() && !self.config.spare) {
             return self.found(consensus).await;
@@ -100,7 +102,8 @@ impl Entry<'_> {
         };
         membership::mark_as_member(&*self.local_site, false).await?;
         tracing::info!(through = ?seeds, "joining a cluster");
-        // Another cluster, to which a node at this address has belonged, may still send it requests.
+        // Set the cluster ID early, because another cluster that once had a node at this address may still send
+        // requests.
         cluster.inspect(|cluster| (self.set_cluster)(*cluster));
         self.marks.begin_joining(cluster).await?;
         self.explain(for_admission, self.join(consensus, &seeds)).await
@@ -112,7 +115,8 @@ impl Entry<'_> {
         membership::mark_as_member(&*self.local_site, true).await?;
         self.marks.begin_founding(founding.cluster).await?;
         let founded = consensus.create_cluster(founding.cluster, founding.values).await;
-        // The log may hold the command of an interrupted attempt, which has another id and takes effect first.
+        // The log may hold the command of an interrupted attempt, which has a different cluster ID and takes effect
+        // first.
         let cluster = match consensus.cluster() {
             Some(cluster) => cluster,
             None => founded.map(|()| founding.cluster)?,
@@ -127,7 +131,7 @@ impl Entry<'_> {
         Ok(cluster)
     }
 
-    /// Awaits `work`, and gives clients the `reason` if that takes unusually long.
+    /// Awaits `work`. If that takes longer than `EXPLAIN_DELAY`, reports `reason` to clients in the meantime.
     async fn explain<T>(&self, reason: impl Fn() -> Error, work: impl Future<Output = T>) -> T {
         waiting::explain_while(self.availability, Instant::now() + EXPLAIN_DELAY, reason, work).await
     }

@@ -1,4 +1,4 @@
-//! Serves the replica groups that this node drives as coordinator to other nodes.
+//! Serves replica groups to other nodes. The coordinator runs all replica groups.
 //!
 //! Invariant: a group is served only for the epoch in which this node is the coordinator.
 
@@ -34,14 +34,15 @@ impl GroupHost {
 
 #[dyn_async]
 impl SiteHost for GroupHost {
-    /// A no-op, because groups end with their driver's term and are fenced at their members.
+    /// Does nothing, because a group stops when its coordinator's term ends, and fencing happens at the group's
+    /// members.
     async fn admit(&self, _: u64) -> Result<()> {
         Ok(())
     }
 
     fn site(&self, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>> {
         let (now, node) = &*self.term.read();
-        let over = || Error::new(ErrorKind::CoordinatorChanged, "replica groups are now driven by another node");
+        let over = || Error::new(ErrorKind::CoordinatorChanged, "replica groups are now served by another node");
         node.upgrade().filter(|_| *now == epoch).ok_or_else(over)?.group(id)
     }
 

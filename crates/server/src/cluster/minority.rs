@@ -1,5 +1,5 @@
-//! Minority mode: a node that cannot reach a majority keeps serving the data that is stored only on it
-//! ([`atoll_node::island`]).
+//! Minority mode: a node that cannot reach a majority keeps serving the data that is stored only on that node
+//! ([`atoll_node::minority`]).
 //!
 //! Invariant: in minority mode the node has exclusive use of its sites. The mode ends before the node joins another
 //! term.
@@ -32,7 +32,7 @@ const MINORITY_MODE_DELAY: Duration = Duration::from_secs(3);
 /// The lease duration in minority mode, which bounds how long an operation takes to notice that the mode has ended.
 const LEASE_DURATION: Duration = Duration::from_millis(20);
 
-/// Returns once there has been no coordinator for a while.
+/// Waits until there has been no coordinator for `MINORITY_MODE_DELAY`.
 pub async fn wait_until_no_coordinator(mut role: watch::Receiver<Role>) {
     loop {
         if role.wait_for(|role| *role == Role::Vacant).await.is_err() {
@@ -93,7 +93,7 @@ impl TermManager {
     }
 }
 
-/// Returns when there is a coordinator or this node has been removed, or if the process is shutting down.
+/// Waits until there is a coordinator, this node has been removed, or the process is shutting down.
 async fn until_coordinator_or_removed(role: &mut watch::Receiver<Role>, is_removed: &mut watch::Receiver<bool>) {
     tokio::select! {
         _ = role.wait_for(|role| *role != Role::Vacant) => {}
@@ -147,7 +147,7 @@ impl MinorityNode {
         self.closed.is_over.store(true, Ordering::Relaxed);
         self.node.abandon();
         tokio::time::sleep(LEASE_DURATION).await;
-        // Admission is ordered with commits, so this waits for the commits that were already accepted.
+        // Admitting an epoch is serialized with commits, so this waits for the commits that were already accepted.
         if let Err(error) = self.closed.terms.engine.admit(self.epoch).await {
             tracing::debug!(%error, "could not wait for pending commits when leaving minority mode");
         }

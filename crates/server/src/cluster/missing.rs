@@ -51,17 +51,18 @@ pub(super) fn store_unverified_error(me: NodeId, marks: &Marks) -> Error {
     no_majority(stale, silent, marks.roster().voters.len())
 }
 
-/// Explains that too few of `all` voters are left without those whose stores are `stale` and those that are `silent`.
+/// Returns the error for a cluster in which too few of its `voter_count` voters are usable, because some have `stale`
+/// stores and others are `unresponsive`.
 fn no_majority(stale: Vec<NodeId>, silent: Vec<NodeId>, all: usize) -> Error {
     if stale.is_empty() {
         return missing_nodes_error(&silent, all);
     }
     let (subject, verb) = if stale.len() == 1 { ("directory", "is") } else { ("directories", "are") };
     let message =
-        format!("the data {subject} of {} {verb} empty or older than the cluster remembers", format_nodes(&stale));
+        format!("the data {subject} of {} {verb} empty or older than the cluster expects", format_nodes(&stale));
     let hint = match silent.is_empty() {
-        true => "Start these nodes with their current data directories, or restore those of all nodes from copies \
-                 that were taken while the whole cluster was stopped."
+        true => "Start these nodes with their current data directories, or restore those of all nodes from backups \
+that were taken while the whole cluster was stopped."
             .to_owned(),
         false => format!("Start {}. The outdated directories are then rebuilt automatically.", format_nodes(&silent)),
     };

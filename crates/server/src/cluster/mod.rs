@@ -3,7 +3,8 @@
 //! Every node holds a replica of the consensus state, serves its embedded sites to the other nodes, accepts clients and
 //! runs their transactions. One node at a time is the coordinator ([`term`]), which runs the cluster-wide tasks.
 //!
-//! Invariant: a coordinator acts within an epoch, and every participant admits that epoch before it is changed in it.
+//! Invariant: a coordinator acts within one epoch, and a participant must admit that epoch before it accepts any change
+//! from it.
 
 mod current;
 mod entry;
@@ -71,14 +72,14 @@ pub struct Member {
     started: Option<oneshot::Receiver<Result<()>>>,
     /// True if the stored catalog had a role with a password when the node started.
     had_password: bool,
-    /// The thread that serves other nodes. Dropped last.
+    /// The thread that serves requests from other nodes. Dropped last.
     _event_loop: Option<EventLoop>,
 }
 
-/// Watches the database on which sessions are opened, or the reason why it is unavailable.
+/// A receiver for the database on which sessions are opened, or for the reason why it is unavailable.
 type AvailabilityWatch = watch::Receiver<Availability>;
 
-/// Starts a node. Opens its client listeners as soon as it has started or can report what it is waiting for.
+/// Starts a node. Opens its client listeners as soon as the node has started or can report what it is waiting for.
 pub async fn start(config: &ServeConfig, me: NodeId, store: Arc<Store>) -> Result<(Member, FrontHandle), StartError> {
     let initial_password = wiring::initial_password(config)?;
     let event_loop = EventLoop::start("atoll-nodes")?;
@@ -88,7 +89,7 @@ pub async fn start(config: &ServeConfig, me: NodeId, store: Arc<Store>) -> Resul
         started = member.until_started() => started?,
         () = wait_for_unavailable_reason(availability.clone()) => {}
     }
-    // Decide this before the node has rejoined, so that remote clients are admitted even if it cannot rejoin.
+    // Check for a password before the node has rejoined, so that remote clients are admitted even if it cannot rejoin.
     let is_guarded = match member.process.terms.get() {
         Some(terms) => has_password(|key| terms.consensus.value(key)),
         // Health probes must reach a waiting node. No client can log in until the password is set.
@@ -100,13 +101,13 @@ pub async fn start(config: &ServeConfig, me: NodeId, store: Arc<Store>) -> Resul
     Ok((member, front))
 }
 
-/// Returns when the node has a reason to reject clients immediately, or has failed.
+/// Waits until the node has a reason to reject clients immediately, or has failed.
 async fn wait_for_unavailable_reason(mut availability: AvailabilityWatch) {
     let _ = availability.wait_for(|now| matches!(now, Err(Unavailable::Indefinite(_)))).await;
 }
 
-/// Rejects an advertised address such as `0.0.0.0:7433` if the node is about to give it to other nodes. A cluster of
-/// one node works with it.
+/// Rejects an unspecified advertised address, such as `0.0.0.0:7433`, if the node is about to join a cluster. Otherwise
+/// only logs a warning, because a single-node cluster works with such an address.
 fn check_advertised(config: &ServeConfig, is_member: bool) -> Result<()> {
     let address = config.cluster.advertised();
     if !address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {
@@ -121,13 +122,13 @@ fn check_advertised(config: &ServeConfig, is_member: bool) -> Result<()> {
     Ok(())
 }
 
-/// True if a role has a password according to these replicated values.
+/// Returns true if a role has a password in the catalog that `value` reads from the consensus state.
 fn has_password(value: impl FnOnce(&[u8]) -> Option<Vec<u8>>) -> bool {
     membership::catalog(value).is_ok_and(|catalog| catalog.is_some_and(|catalog| catalog.has_password()))
 }
 
-/// Starts a node without its client listeners, and returns when it listens for other nodes. `event_loop` is the thread
-/// that serves them, if that is a separate one.
+/// Starts a node without its client listeners, and returns once it listens for other nodes. `event_loop` is an optional
+/// dedicated thread that serves their requests.
 async fn begin(
     config: &ServeConfig,
     me: NodeId,
@@ -211,8 +212,8 @@ impl Member {
         self.started.is_some()
     }
 
-    /// Returns when the node is a member of a cluster, or has to wait for other members to check its store. It is safe
-    /// to cancel the call. After an error, the process has to end.
+    /// Waits until the node is a member of a cluster, or must wait for other members to check its store. The call is
+    /// safe to cancel. After an error, the process must exit.
     pub async fn until_started(&mut self) -> Result<()> {
         let Some(started) = &mut self.started else { return Ok(()) };
         let outcome = started.await;
@@ -220,7 +221,8 @@ impl Member {
         outcome.map_err(|_| Error::internal("node startup task panicked"))?
     }
 
-    /// Hands the coordinator role to another node if this node holds it, so that a shutdown disturbs clients little.
+    /// Transfers the coordinator role to another node if this node holds it, to minimize the effect of a shutdown on
+    /// clients.
     pub async fn resign(&self) {
         if let Some(terms) = self.process.terms.get() {
             terms.is_shutting_down.store(true, Ordering::Relaxed);

@@ -21,7 +21,7 @@ use crate::wiring;
 pub struct ThisNode {
     pub me: NodeId,
     pub marks: Arc<Marks>,
-    /// Set when the node has checked its store and entered its cluster.
+    /// Set once the node has validated its store and become a cluster member.
     pub terms: OnceLock<Arc<TermManager>>,
 }
 
@@ -31,12 +31,12 @@ impl ThisNode {
         self.terms.get().map(|terms| &**terms).ok_or_else(waiting)
     }
 
-    /// Returns the node's database, which exists from the first term on.
+    /// Returns the handle to the current `Node`, which exists once the first term has been joined.
     fn current(&self) -> Option<Arc<CurrentNode>> {
         self.terms.get()?.sessions.lock().as_ref().map(|(current, _)| current.clone())
     }
 
-    /// True once this node has its site, and a role has a password if `needs_password` is set.
+    /// Returns true once this node's embedded site exists and, if `needs_password` is true, a role has a password.
     pub(super) fn is_set_up(&self, needs_password: bool) -> bool {
         let Some(catalog) = self.current().map(|current| current.catalog()) else { return false };
         catalog.sites.values().any(|site| site.node() == Some(self.me)) && (!needs_password || catalog.has_password())
@@ -65,7 +65,7 @@ impl ThisNode {
 }
 
 impl Member {
-    /// Counts the open transactions of this node in whichever term is current.
+    /// Returns a function that counts this node's open transactions in the current term.
     pub fn transaction_counter(&self) -> TransactionCounter {
         let process = Arc::downgrade(&self.process);
         Box::new(move || {

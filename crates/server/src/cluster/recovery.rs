@@ -19,7 +19,7 @@ use super::term::TermManager;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Begins a new incarnation of a node that has entered its cluster, and takes its sites offline if they are stale.
+/// Begins a new incarnation of a node that has become a cluster member, and takes its sites offline if they are stale.
 pub(super) async fn begin_run(
     marks: &Marks,
     engine: &Arc<EmbeddedEngine>,
@@ -48,7 +48,7 @@ pub(super) async fn begin_run(
     Ok(run)
 }
 
-/// Takes the old replicas of this node out of service, if that is still to be done, and puts its sites online.
+/// Takes this node's stale replicas out of service, if the node is being rebuilt, and then brings its sites online.
 pub(super) async fn finish(terms: &TermManager, node: &Arc<Node>) {
     if terms.marks.phase() != Phase::Rebuilding {
         return;

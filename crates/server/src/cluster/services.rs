@@ -1,4 +1,4 @@
-//! The RPC services of a node, which listens before it knows whether it may use its store.
+//! The RPC services of a node. The node starts listening before its store has been validated.
 //!
 //! Invariant: apart from heartbeats, a request is served only if high-water marks were recently compared with its
 //! sender.
@@ -43,7 +43,8 @@ impl Services {
         let guarded = |slot: &Arc<Slot>| Arc::new(Guarded { marks: marks.clone(), slot: slot.clone() });
         RpcHandlers::default()
             .with(Service::Marks, marks.clone())
-            // Routes around a network partition are found by heartbeats, and marks need those routes.
+            // Heartbeats are not guarded. They discover routes around a network partition, which the exchange of
+            // high-water marks needs.
             .with(Service::Membership, self.membership.clone())
             .with(Service::Consensus, guarded(&self.consensus))
             .with(Service::Transactions, guarded(&self.transactions))

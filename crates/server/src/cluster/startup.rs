@@ -1,7 +1,9 @@
-//! The lifecycle of a node once it is listening. It checks its store, enters the cluster, and joins terms until it is
-//! stopped or detects a conflict.
+//! The lifecycle of a node once it is listening. The node validates its store, joins the cluster, and serves under each
+//! successive coordinator. This ends when the node is stopped, or when the high-water marks show that a store's history
+//! has diverged.
 //!
-//! Invariant: Raft does not run on a store before [`Marks`] has found it current or has erased its consensus state.
+//! Invariant: Raft starts only after [`Marks`] has confirmed that the store is not stale, or has erased its consensus
+//! state.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -29,10 +31,10 @@ use super::{EmbeddedSiteHost, groups, missing, policy, recovery, waiting};
 use crate::config::ServeConfig;
 use crate::wiring;
 
-/// The first site of a new process. Any embedded site would do for accessing the node's local values.
+/// The ID of the default site. Node-local values can be accessed through any embedded site.
 const FIRST_SITE: SiteId = SiteId(1);
 
-/// Reports that the node has started, or why it cannot.
+/// The sender for the outcome of the startup. `None` once the outcome has been sent.
 type Started = Option<oneshot::Sender<Result<()>>>;
 
 /// The parts of a node that exist before it uses its store.
@@ -85,8 +87,8 @@ impl Startup {
             set_cluster: &*self.set_cluster,
         };
         let (has_cluster, has_peers) = (stored.cluster().is_some(), stored.members().iter().any(|m| m.node != self.me));
-        // Another cluster at a member's address is not a configuration error. The founder may have lost its disk, and
-        // needs to be contacted by this node.
+        // Skip the addresses of known members, where a different cluster ID is not a configuration error. The founder
+        // may have lost its disk and founded a new cluster, so this node must still contact it.
         let mut non_members = self.config.join.clone();
         non_members.retain(|seed| stored.members().iter().all(|member| member.address != *seed));
         drop(stored);
@@ -116,8 +118,8 @@ impl Startup {
         Ok(())
     }
 
-    /// Waits until the store is found to be current or stale. If that requires other nodes to start, clients are told
-    /// which.
+    /// Waits until the store is confirmed to be current or stale. While the check waits for other nodes to start, the
+    /// error returned to clients names those nodes.
     async fn verify(&self, started: &mut Started) -> Verdict {
         if let Some(verdict) = self.marks.verdict() {
             return verdict;
@@ -133,7 +135,7 @@ impl Startup {
         .await
     }
 
-    /// Starts everything that a member of a cluster runs besides Raft.
+    /// Starts all components of a cluster member other than Raft.
     async fn assemble(&self, cluster: ClusterId, consensus: Arc<Consensus>) -> Result<Arc<TermManager>> {
         let Startup { config, me, engine, transport, services, marks, .. } = self;
         let store = engine.store();

@@ -3,10 +3,11 @@
 //!
 //! A term begins like the restart of a standalone server. The catalog is read from the consensus state, and the
 //! coordinator resolves the in-doubt transactions at the sites. On each node, a term ends when another begins or when
-//! the node can no longer tell whether it is current. Sessions lose their open transactions and wait for the next term.
+//! the node can no longer confirm that the term is current. Sessions lose their open transactions and wait for the next
+//! term.
 //!
-//! The coordinator joins each term only once. Its earlier operations may still be decided until the next term begins,
-//! and restarting within the same term would undo them.
+//! The coordinator joins each term only once. Its earlier operations may still commit until the next term begins, and
+//! restarting within the same term would undo them.
 //!
 //! Invariant: a node accepts no statement in a term before it has applied everything that was decided in earlier terms.
 
@@ -45,7 +46,7 @@ use crate::wiring;
 /// The delay before retrying to begin a term.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The timeout for a newly added node to get its site.
+/// The timeout for the creation of a newly added node's embedded site.
 const SITE_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The current node handle, and the database on which sessions are opened.
@@ -70,7 +71,7 @@ pub struct TermManager {
     pub(super) timestamps: Arc<ClusterTimestamps>,
     /// The server for this node's embedded sites.
     pub(super) sites: Arc<SiteServer>,
-    /// The replica groups that this node drives, and their server.
+    /// The replica groups that this node runs as coordinator, and their server.
     pub(super) groups: Arc<super::groups::GroupHost>,
     pub(super) group_sites: Arc<SiteServer>,
     /// The database for sessions. Set from the first term on.
@@ -105,9 +106,9 @@ impl TermManager {
     pub async fn run(self: Arc<Self>, availability: &watch::Sender<Availability>) {
         let mut role = self.coordination.role();
         loop {
-            let now = *role.borrow_and_update();
+            let current_role = *role.borrow_and_update();
             availability.send_modify(|now| *now = Err(no_coordinator()));
-            match now {
+            match current_role {
                 Role::Coordinator { epoch } => self.participate(epoch, self.me, &mut role, availability).await,
                 Role::Follower { node, epoch } => self.participate(epoch, node, &mut role, availability).await,
                 Role::Vacant => self.wait_for_coordinator(&mut role, availability).await,
@@ -128,8 +129,8 @@ impl TermManager {
     ) {
         let me = self.me;
         let is_over = |role: &Role| match *role {
-            Role::Coordinator { epoch: now } => now != epoch || lead != me,
-            Role::Follower { epoch: now, .. } => now != epoch || lead == me,
+            Role::Coordinator { epoch: current } => current != epoch || lead != me,
+            Role::Follower { epoch: current, .. } => current != epoch || lead == me,
             // A follower is notified of the end by the coordinator.
             Role::Vacant => lead == me,
         };
@@ -276,7 +277,8 @@ async fn ensure_site(node: &Arc<Node>, member: NodeId) -> Result<()> {
 }
 
 impl TermManager {
-    /// Adds a spare node to the cluster. Returns once it has a site, even if the term changes in the meantime.
+    /// Adds a spare node to the cluster. Returns once its embedded site exists, even if the term changes in the
+    /// meantime.
     pub(super) async fn add_spare_node(&self, address: &str) -> Result<()> {
         let member = self.consensus.invite(address).await?;
         let is_settled = || self.sessions.lock().as_ref().is_some_and(|(current, _)| has_site(&current.node(), member));

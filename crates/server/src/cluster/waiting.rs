@@ -17,7 +17,7 @@ use super::term::no_coordinator;
 /// The interval between updates of the reason.
 const EXPLAIN_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Awaits `work`. From the time `from` on, clients are rejected with the current `reason`.
+/// Awaits `work`. Starting at the instant `from`, rejects clients with the current `reason`.
 pub(super) async fn explain_while<T>(
     availability: &watch::Sender<Availability>,
     from: Instant,

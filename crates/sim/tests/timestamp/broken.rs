@@ -97,7 +97,7 @@ fn skip_sync_wait(node: &mut Node, now: Time, effects: Effects) -> Effects {
     out
 }
 
-/// Rounds replies down, so that some requests get the same values as the previous one.
+/// Rounds the clock in each reply down to a multiple of 3, so that consecutive requests can get the same values.
 fn repeating(_: &mut Node, _: Time, mut effects: Effects) -> Effects {
     for effect in &mut effects {
         if let Effect::Send(_, Message::Reply(reply)) = effect {
@@ -116,19 +116,21 @@ fn first_run(boot: Boot<'_, Settings>) -> (Node, Effects) {
 }
 
 node_but!(
-    /// A server that never syncs its limit.
+    /// A server that never syncs the upper bound of its reserved timestamps to disk.
     Unsynced, start: Node::start, effects: unsynced
 );
 node_but!(
-    /// A server that syncs its limit but does not wait for the sync.
+    /// A server that syncs the upper bound of its reserved timestamps, but does not wait for the sync before it
+    /// replies.
     RepliesBeforeSync, start: Node::start, effects: skip_sync_wait
 );
 node_but!(
-    /// A server that loses its limit in a crash.
+    /// A server that loses the upper bound of its reserved timestamps in a crash.
     LosesLimit, start: start_with_empty_disk, effects: untouched
 );
 node_but!(
-    /// A client that reuses session IDs after a crash, so that late replies count in new sessions.
+    /// A client that reuses session IDs after a crash, so that delayed replies to old sessions are accepted as replies
+    /// to new ones.
     ReusesSessionIds, start: first_run, effects: untouched
 );
 node_but!(
@@ -140,8 +142,8 @@ node_but!(
     Sound, start: Node::start, effects: untouched
 );
 
-/// A client that uses the largest of the first `NEEDS` replies, without advancing the other servers.
-struct NoCatchUpClient<const NEEDS: usize> {
+/// A client that uses the largest of the first `REQUIRED_REPLIES` replies, without advancing the other servers' clocks.
+struct NoCatchUpClient<const REQUIRED_REPLIES: usize> {
     /// The wrapped node, which runs the server.
     node: Node,
     run: Incarnation,
@@ -150,7 +152,7 @@ struct NoCatchUpClient<const NEEDS: usize> {
     waiting: BTreeMap<u64, (WaiterId, BTreeMap<ServerId, u64>)>,
 }
 
-impl<const NEEDS: usize> Process for NoCatchUpClient<NEEDS> {
+impl<const REQUIRED_REPLIES: usize> Process for NoCatchUpClient<REQUIRED_REPLIES> {
     type Settings = Settings;
     type Message = Message;
     type Command = RequestTimestamp;
@@ -175,7 +177,7 @@ impl<const NEEDS: usize> Process for NoCatchUpClient<NEEDS> {
     }
 }
 
-impl<const NEEDS: usize> NoCatchUpClient<NEEDS> {
+impl<const REQUIRED_REPLIES: usize> NoCatchUpClient<REQUIRED_REPLIES> {
     fn start_session(&mut self, waiter: WaiterId) -> Vec<EffectOf<Self>> {
         self.begun += 1;
         self.waiting.insert(self.begun, (waiter, BTreeMap::new()));
@@ -189,7 +191,7 @@ impl<const NEEDS: usize> NoCatchUpClient<NEEDS> {
         let number = reply.session.number;
         let (waiter, replies) = self.waiting.get_mut(&number).filter(|_| reply.session.client == self.run)?;
         replies.entry(reply.server).or_insert(reply.clock);
-        if replies.len() < NEEDS {
+        if replies.len() < REQUIRED_REPLIES {
             return None;
         }
         let (clock, server) = replies.iter().map(|(server, clock)| (*clock, *server)).max()?;
@@ -202,16 +204,16 @@ impl<const NEEDS: usize> NoCatchUpClient<NEEDS> {
 /// The number of extra values that each session reserves.
 const SPARE: u16 = 8;
 
-/// A client whose sessions reserve extra values, which is harmless. If `LATE_COMMIT_MICROS` is true, it gives them to waiters that
-/// arrive during the session.
-struct Sharing<const LATE: bool> {
+/// A client whose sessions reserve spare timestamps, which is harmless. If `SHARES_WITH_LATE_WAITERS` is true, it gives
+/// them to requests that arrive mid-session, which is a bug.
+struct Sharing<const SHARES_WITH_LATE_WAITERS: bool> {
     node: Node,
     servers: u64,
     first: Option<WaiterId>,
     joined: Vec<WaiterId>,
 }
 
-impl<const LATE: bool> Process for Sharing<LATE> {
+impl<const SHARES_WITH_LATE_WAITERS: bool> Process for Sharing<SHARES_WITH_LATE_WAITERS> {
     type Settings = Settings;
     type Message = Message;
     type Command = RequestTimestamp;
@@ -225,7 +227,7 @@ impl<const LATE: bool> Process for Sharing<LATE> {
 
     fn step(&mut self, now: Time, event: EventOf<Self>) -> Vec<EffectOf<Self>> {
         if let Event::Command(RequestTimestamp(waiter)) = &event {
-            if LATE && self.first.is_some() && self.joined.len() < usize::from(SPARE) {
+            if SHARES_WITH_LATE_WAITERS && self.first.is_some() && self.joined.len() < usize::from(SPARE) {
                 self.joined.push(*waiter);
                 return vec![Effect::Report(Report::Requested(*waiter))];
             }
@@ -253,8 +255,8 @@ impl<const LATE: bool> Process for Sharing<LATE> {
     }
 }
 
-impl<const LATE: bool> Sharing<LATE> {
-    /// Gives the late waiters the extra values, which are just below the first waiter's.
+impl<const SHARES_WITH_LATE_WAITERS: bool> Sharing<SHARES_WITH_LATE_WAITERS> {
+    /// Gives the spare timestamps, which are just below the first waiter's, to the requests that arrived mid-session.
     fn share(&mut self, result: &Result<Timestamp>) -> Vec<EffectOf<Self>> {
         self.first = None;
         let below = |nth: u64| result.clone().map(|timestamp| Timestamp(timestamp.0 - nth * self.servers));

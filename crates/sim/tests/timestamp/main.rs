@@ -22,7 +22,7 @@ pub(crate) struct Total {
     timestamps: usize,
     failed: usize,
     counts: Counts,
-    /// See [`World::fingerprint`](atoll_sim::World::fingerprint).
+    /// See [`Simulation::fingerprint`](atoll_sim::Simulation::fingerprint).
     fingerprint: Option<u64>,
 }
 
@@ -76,8 +76,8 @@ fn one_server_of_three_may_be_down() -> Result<(), String> {
     let run = |Run { seed, trace }: Run| {
         let mut rng = Rng::new(seed ^ run::CONFIG_SEED_SALT);
         let mut settings = settings(&mut rng);
-        // A server with room for only one reply drops concurrent requests, and a client with a 50 ms timeout does not
-        // retry in time.
+        // Use the default queue size. A server with room for only one reply drops concurrent requests, and a client
+        // with a 50 ms timeout does not retry in time.
         settings
             .iter_mut()
             .for_each(|settings| settings.server_options.max_waiting = server::Options::default().max_waiting);

@@ -171,10 +171,10 @@ where
     service.run_until(rested)?;
     let open: Vec<u64> = service.history.open().collect();
     if !open.is_empty() {
-        return Err(format!("{open:?} have no response {REST:?} after healing"));
+        return Err(format!("requests {open:?} have no response {REST:?} after healing"));
     }
-    // Request one timestamp at a time, because the lease may be one value, a server's queue one reply, and the timeout
-    // shorter than a few syncs.
+    // Request one timestamp at a time, because the random settings may reserve only one value per lease, queue only one
+    // reply per server, and time out after a few syncs.
     for node in (0..u16::from(NODES)).map(NodeId) {
         let given = service.issued_at(node);
         service.request_timestamp(node);
@@ -189,7 +189,6 @@ where
 /// Returns the default settings.
 pub(crate) fn default_settings() -> Settings {
     Settings {
-        // The number is odd.
         servers: ServerCount::new(SERVERS).expect("the server count is odd"),
         server: None,
         client: client::Options::default(),

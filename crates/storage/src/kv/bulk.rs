@@ -28,26 +28,26 @@ const UNDO_CHUNK: usize = 10_000;
 
 const INTENT_PREFIX: &[u8] = b"bulk:";
 
-/// Returns true if a part's write map should be ingested as SSTables.
+/// Returns true if one site's write map is large enough to be ingested as SSTables.
 pub(crate) fn is_large_part(shared: &Shared, part: &Part) -> bool {
     part.fresh && part.map.len() >= shared.options.bulk_keys
 }
 
-/// Returns true if a transaction has a large part or a load.
+/// Returns true if a transaction has a large write map or a bulk-load buffer on any site.
 pub(crate) fn is_large(shared: &Shared, writes: &WriteSet) -> bool {
     writes.has_load() || writes.parts().iter().any(|part| is_large_part(shared, part))
 }
 
-/// The parts of a commit round that are ingested as SSTables.
+/// The per-site write sets of a commit round that are ingested as SSTables.
 pub(crate) struct BulkParts<'a> {
-    /// The parts with large write maps.
+    /// The write sets with large write maps, each with its commit timestamp.
     parts: Vec<(u64, &'a Part)>,
-    /// The parts with loads.
+    /// The write sets with bulk-load buffers, each with its commit timestamp.
     loads: Vec<(u64, &'a Part)>,
     intent_keys: Vec<Vec<u8>>,
 }
 
-/// Collects the bulk parts of a commit round and adds their intent records to `batch`.
+/// Collects the write sets of a commit round that are ingested as SSTables, and adds their intent records to `batch`.
 pub(crate) fn begin<'a>(
     shared: &Shared,
     round: impl Iterator<Item = (u64, &'a WriteSet)>,
@@ -70,7 +70,7 @@ pub(crate) fn begin<'a>(
     large
 }
 
-/// Writes the SSTables on `threads` threads. Each unit of work is one load or one key range of a write map.
+/// Writes the SSTables on `threads` threads. Each unit of work is one bulk-load buffer or one key range of a write map.
 pub(crate) fn ingest(large: &BulkParts<'_>, threads: usize) -> fjall::Result<()> {
     let ranges = threads.div_ceil(large.parts.len().max(1));
     let tables = large
@@ -107,7 +107,7 @@ fn write_table<B: AsRef<[u8]> + Into<Slice>>(
 ) -> fjall::Result<()> {
     let mut table = part.space.keyspace.start_ingestion()?;
     let mut scratch = Vec::new();
-    // A fresh part deletes no committed keys, so a delete can only cancel the transaction's own insert and is skipped.
+    // These keys have no committed version, so a delete can only cancel the transaction's own insert and is skipped.
     for entry in entries {
         if let (key, Some(payload)) = entry? {
             table.write(key, stamped(timestamp, payload.as_ref(), &mut scratch))?;
@@ -123,7 +123,7 @@ pub(crate) fn end(shared: &Shared, large: &BulkParts<'_>, batch: &mut OwnedWrite
     }
 }
 
-/// Undoes the loads that were interrupted by a crash.
+/// Undoes the bulk loads that were interrupted by a crash.
 pub(crate) fn recover(db: &Database, own: &Keyspace) -> fjall::Result<()> {
     let intents = own.prefix(INTENT_PREFIX).map(fjall::Guard::into_inner).collect::<fjall::Result<Vec<_>>>()?;
     for (key, value) in intents {

@@ -39,13 +39,13 @@ const CLOCK_LEASE_MICROS: u64 = 1_000_000;
 /// The maximum number of transactions in one round.
 const MAX_GROUP: usize = 1024;
 
-/// The number of sealed memtables per site above which commits wait for flushes. The tree stalls at 4 by sleeping in
-/// 100 ms steps, and would sleep forever if its flush thread had died. Waiting here is finer-grained and detects that
-/// failure.
+/// The number of sealed memtables per site above which commits wait for flushes. The LSM engine stalls at 4 by sleeping
+/// in 100 ms steps, and would sleep forever if its flush thread had died. Waiting here is finer-grained and detects
+/// that failure.
 const MAX_SEALED: usize = 2;
 
-/// The number of level-0 SSTables per site above which commits wait for compaction. The tree starts stalling writes at
-/// 20 runs.
+/// The number of level-0 SSTables per site above which commits wait for compaction. The LSM engine starts stalling
+/// writes at 20 runs.
 const MAX_L0: usize = 40;
 
 /// The interval between checks of free disk space.
@@ -327,8 +327,8 @@ impl Committer {
         if new_epoch {
             batch.insert(&shared.own, EPOCH_KEY, Slice::new(&self.epoch.to_le_bytes()));
         }
-        // The tree reports an earlier failure (`Poisoned`) before it writes anything. Other errors come from the write
-        // itself.
+        // The LSM engine reports an earlier failure (`Poisoned`) before it writes anything. Other errors come from the
+        // write itself.
         batch.commit().map_err(|error| (matches!(error, fjall::Error::Poisoned), error))?;
         if durable {
             self.unsynced_since = None;
@@ -365,7 +365,7 @@ impl Committer {
         Ok(batch)
     }
 
-    /// Ingests the bulk parts of a round as SSTables and returns the batch that commits the round. After an error the
+    /// Ingests the bulk writes of a round as SSTables and returns the batch that commits the round. After an error the
     /// round is not committed, and recovery removes what was written.
     fn write_large(&mut self, shared: &Shared, accepted: &[(u64, Request)]) -> fjall::Result<OwnedWriteBatch> {
         let mut intents = OwnedWriteBatch::with_capacity(shared.db.clone(), 2).durability(Some(PersistMode::SyncAll));
@@ -382,7 +382,7 @@ impl Committer {
         Ok(batch)
     }
 
-    /// Builds the batch of a round, excluding its bulk parts.
+    /// Builds the batch of a round, excluding the writes that are ingested as SSTables.
     fn batch(&mut self, shared: &Shared, accepted: &[(u64, Request)], durable: bool) -> OwnedWriteBatch {
         let small = |request: &Request| -> usize {
             request
@@ -489,7 +489,8 @@ fn reject_writes(shared: &Shared, error: Error) {
     waiting.into_iter().for_each(|request| request.respond(Err(error.clone())));
 }
 
-/// Fails the requests of a round whose write failed. `untouched` means that the round is certainly not committed.
+/// Fails the requests of a round whose write failed. `nothing_committed` is true if the round is certainly not
+/// committed.
 fn fail(shared: &Shared, round: Vec<(u64, Request)>, untouched: bool, error: &fjall::Error) {
     let cause = tree_error("writing the journal in", &shared.dir, error);
     let answer = if untouched {

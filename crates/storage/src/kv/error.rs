@@ -1,16 +1,17 @@
-//! Converts errors and panics from the LSM tree and the file system into Atoll errors.
+//! Converts errors and panics from the LSM engine and the file system into Atoll errors.
 //!
-//! Invariants: a file error names the file, or its directory if the tree does not report the file. A full disk is
+//! Invariants: a file error names the file, or its directory if the LSM engine does not report the file. A full disk is
 //! always [`ErrorKind::DiskFull`], and a checksum or decoding failure is always [`ErrorKind::DataCorrupted`].
 
 use atoll_model::{Error, ErrorKind};
 use std::io;
 use std::path::Path;
 
-/// The free space in bytes below which a volume is considered full when the tree reports a failure without a cause.
+/// The free space in bytes below which a volume is considered full when the LSM engine reports a failure without a
+/// cause.
 const DISK_FULL_THRESHOLD: u64 = 8 * 1024 * 1024;
 
-/// Converts an I/O error on `path`. `doing` describes the operation, such as "reading".
+/// Converts an I/O error on `path`. `operation` is a description such as "reading".
 pub(crate) fn io_error(doing: &str, path: &Path, error: &io::Error) -> Error {
     let kind = if error.kind() == io::ErrorKind::StorageFull || error.kind() == io::ErrorKind::QuotaExceeded {
         ErrorKind::DiskFull
@@ -20,7 +21,7 @@ pub(crate) fn io_error(doing: &str, path: &Path, error: &io::Error) -> Error {
     Error::new(kind, format!("{doing} {}: {error}", path.display()))
 }
 
-/// Converts an LSM tree error in the directory `path`. `doing` describes the operation, such as "reading".
+/// Converts an LSM engine error in the directory `path`. `operation` is a description such as "reading".
 pub(crate) fn tree_error(doing: &str, path: &Path, error: &fjall::Error) -> Error {
     match error {
         fjall::Error::Io(e) | fjall::Error::Storage(fjall::LsmError::Io(e)) => io_error(doing, path, e),
@@ -28,7 +29,7 @@ pub(crate) fn tree_error(doing: &str, path: &Path, error: &fjall::Error) -> Erro
             ErrorKind::CannotConnectNow,
             format!("data directory {} is in use by another process", path.display()),
         ),
-        // A worker thread of the tree died and logged the cause. Check for the most likely one, a full disk.
+        // A worker thread of the LSM engine died and logged the cause. Check for the most likely one, a full disk.
         fjall::Error::Poisoned => match fs4::available_space(path) {
             Ok(free) if free < DISK_FULL_THRESHOLD => {
                 Error::new(ErrorKind::DiskFull, format!("{doing} {}: no space left on the device", path.display()))

@@ -1,5 +1,5 @@
-//! Validates the tree's journals before the tree opens them. A torn tail left by a crash is truncated, and damage
-//! anywhere else is an error.
+//! Validates the journals (write-ahead log files) of the LSM engine, fjall, before it opens them. A torn tail left by a
+//! crash is truncated, and damage anywhere else is an error.
 //!
 //! Each batch is synced before the next is written. A torn tail is therefore never followed by a complete batch,
 //! whereas damage in the middle is. Truncating in the middle would silently lose acknowledged commits. A journal is
@@ -8,8 +8,8 @@
 //! Unsynced batches (`synchronous_commit = off`) can survive a power failure after an earlier batch was lost. This is
 //! indistinguishable from damage and is also an error.
 //!
-//! The tree itself only truncates a tail that it cannot parse. A power failure can also lose a page inside a value,
-//! which only the batch checksum detects.
+//! The LSM engine itself only truncates a tail that it cannot parse. A power failure can also lose a page inside a
+//! value, which only the batch checksum detects.
 //!
 //! Invariant: only data after the last complete batch is truncated. A journal with any other damage is left unchanged.
 
@@ -27,7 +27,7 @@ const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
 
-/// Checks every journal in the tree's directory and truncates a torn tail, so that the tree can open them.
+/// Checks every journal in the LSM engine's directory and truncates a torn tail, so that the engine can open them.
 ///
 /// # Errors
 /// `DataCorrupted`, with the journal and byte offset, or `Io`.
@@ -93,7 +93,8 @@ fn classify_tail(journal: &[u8]) -> End {
     if journal[good..].iter().all(|byte| *byte == 0) {
         return End::Clean;
     }
-    // Real later batches have higher sequence numbers, unlike journal data that a user has stored in a value.
+    // A genuine later batch has a higher sequence number. This rules out user values that contain journal-formatted
+    // bytes.
     let follows = (good + 1..journal.len())
         .filter(|at| journal[*at] == START)
         .any(|at| Batch::at(&journal[at..]).is_some_and(|batch| last.is_none_or(|last| batch.number > last)));
@@ -151,7 +152,7 @@ mod tests {
     /// The unit in which a file system loses unsynced data.
     const PAGE: usize = 4096;
 
-    /// Builds a batch with one value in the tree's journal format.
+    /// Builds a batch with one value in the LSM engine's journal format.
     fn batch(number: u64, value: &[u8]) -> Vec<u8> {
         let mut item = vec![ITEM, 0, 0];
         item.extend(7u64.to_le_bytes());

@@ -114,7 +114,7 @@ impl Load {
         self.range(Arc::default(), Bound::Unbounded, Bound::Unbounded, false)
     }
 
-    /// Iterates over the entries in a range, overlaid with those of `over`.
+    /// Iterates over the entries in a range, overlaid with those of `overlay`.
     pub(crate) fn range(&self, over: Arc<SortedMap>, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Merge {
         let source = |layer| match layer {
             Layer::Memory(map) => Source::Memory(Cursor::new(map, lower, upper)),

@@ -1,8 +1,8 @@
 //! The transactional key-value layer. The row layer ([`crate::rows`]) defines the meaning of keys and values.
 //!
-//! The LSM tree retains every version of a key that an open snapshot can see and drops the others during compaction. A
-//! snapshot of the tree is therefore the MVCC read view, and no vacuum is needed. Each stored value starts with its
-//! commit timestamp (8 bytes, little-endian), which is used to compare versions.
+//! The LSM engine (fjall) retains every version of a key that an open snapshot can see and drops the others during
+//! compaction. An LSM snapshot is therefore the MVCC read view, and no vacuum is needed. Each stored value starts with
+//! its commit timestamp (8 bytes, little-endian), which is used to compare versions.
 
 mod bulk;
 mod commit;

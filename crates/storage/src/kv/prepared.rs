@@ -41,7 +41,7 @@ impl Prepared {
 
 /// The summary of a prepared transaction that is shared with other threads.
 pub(crate) struct PreparedSummary {
-    /// As [`Prepared::since`].
+    /// The time at which it was prepared, in microseconds since the Unix epoch.
     pub(crate) since: u64,
     /// The fragments that it has written.
     pub(crate) fragments: Vec<u32>,
@@ -77,7 +77,7 @@ impl PreparedSet {
         self.by_name.iter()
     }
 
-    /// Returns their total size in bytes, in memory and in temporary files.
+    /// Returns the total size of the prepared transactions in bytes, in memory and in temporary files.
     pub(crate) fn size(&self) -> u64 {
         self.bytes as u64 + self.spilled
     }

@@ -94,7 +94,7 @@ impl ReadSet {
     /// Returns true if `writes` changes anything in this read set.
     pub(crate) fn conflicts_with(&self, writes: &WriteSet) -> bool {
         writes.parts().iter().any(|part| {
-            // A load counts as a write of the whole site.
+            // A bulk load counts as a write of the whole site.
             !part.load.is_empty() && self.spaces.contains_key(&part.space.index)
                 || part.map.iter().any(|(key, _)| self.has_read(part.space.index, key))
         })

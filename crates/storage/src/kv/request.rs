@@ -78,7 +78,7 @@ impl Shared {
                 .indeterminate()
         };
         if self.options.virtual_time {
-            // Virtual time only waits for tokio's own threads, so block on one of those.
+            // Virtual time only waits for tokio's own threads, so block on one of them.
             let receiver = tokio::task::spawn_blocking(|| receiver.blocking_recv());
             return receiver.await.ok().and_then(|receiver| receiver.ok()).unwrap_or_else(|| Err(stopped()));
         }

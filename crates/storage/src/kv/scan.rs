@@ -39,8 +39,8 @@ fn bytes(bound: &Bound<Slice>) -> Bound<&[u8]> {
     bound.as_ref().map(|key| key.as_ref())
 }
 
-/// Converts a lower bound to one that the tree accepts, because it panics on keys longer than the maximum. Truncating
-/// the bound selects the same keys, since no stored key can sort between the truncated and the full bound.
+/// Converts a lower bound to one that the LSM engine accepts, because it panics on keys longer than the maximum.
+/// Truncating the bound selects the same keys, since no stored key can sort between the truncated and the full bound.
 pub(crate) fn lower_bound(bound: Bound<&[u8]>) -> Bound<Slice> {
     match bound {
         Bound::Included(key) | Bound::Excluded(key) if key.len() > MAX_KEY => {
@@ -72,7 +72,7 @@ impl Scan {
         let empty = is_empty(&(lower.as_ref(), upper.as_ref()));
         let own = own.map(|own| own.load.range(own.map.clone(), bytes(&lower), bytes(&upper), reverse).peekable());
         let base = if empty {
-            // The tree may not accept inverted bounds, so use a valid placeholder range that is never read.
+            // The LSM engine may not accept inverted bounds, so use a valid placeholder range that is never read.
             snapshot.snapshot.range(&space.keyspace, Slice::new(b"")..=Slice::new(b""))
         } else {
             snapshot.snapshot.range(&space.keyspace, (lower, upper))

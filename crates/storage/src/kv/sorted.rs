@@ -1,12 +1,12 @@
 //! An ordered map of byte strings, optimized for very many entries that arrive mostly in key order. It consists of
 //! slotted pages under a flat directory.
 //!
-//! A load holds all of its rows here until it commits. An entry therefore costs only its bytes and a slot, with no
+//! A bulk load holds all of its rows here until it commits. An entry therefore costs only its bytes and a slot, with no
 //! separate allocation, and appending after the last written entry takes two comparisons. Other positions are found by
 //! binary search over the pages and then over a page's slots. Inserting in the middle moves slots but not records.
 //!
-//! Invariants: no page is empty. Keys ascend within and across pages. A page's records take at most [`PAGE_BYTES`] bytes
-//! unless it has only one record.
+//! Invariants: no page is empty. Keys ascend within and across pages. A page's records take at most [`PAGE_BYTES`]
+//! bytes unless it has only one record.
 
 use fjall::Slice;
 use std::mem;

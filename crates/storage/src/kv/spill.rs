@@ -2,7 +2,7 @@
 //!
 //! Invariants: a spill is immutable. Its file is anonymous, so it disappears with its last user or in a crash. Only the
 //! first and last key of each block and a Bloom filter stay in memory. Lookups of absent keys, which are nearly all
-//! lookups of a load, therefore need no read.
+//! lookups during a bulk load, therefore need no read.
 
 use super::sorted::SortedMap;
 use fjall::Slice;

@@ -1,10 +1,11 @@
 //! Keys that include their commit timestamp, like FoundationDB's versionstamped keys. They let concurrent transactions
 //! append to a log in commit order without waiting for each other.
 //!
-//! Until the commit, such a key has the form `[MARK][length of the head: u8][head][tail]`, which no other key uses.
+//! Until the commit, such a key has the form `[PLACEHOLDER_PREFIX][length of the head: u8][head][tail]`, which no other
+//! key uses.
 //!
-//! Invariant: it must be written with [`Txn::put`](super::Txn::put), never with `put_new`, so that it goes through the
-//! committer's batch.
+//! Invariant: such a key must be written with [`Txn::put`](super::Txn::put), never with `put_new`, so that it goes
+//! through the committer's batch.
 
 use std::borrow::Cow;
 

@@ -3,11 +3,10 @@
 //! Invariants:
 //! - The counts track commits exactly while the process runs. A crash loses only the changes since they were last
 //!   saved, which happens with the clock lease about once a second.
-//! - `modifications` is the timestamp of the last commit that wrote to the fragment, and starts at the time that the
+//! - `last_commit` is the timestamp of the last commit that wrote to the fragment, and starts at the time that the
 //!   store was opened. It therefore grows with every such commit and never repeats.
-//! - `modifications` is set *before* the commit is published. If a reader takes a snapshot and then finds
-//!   `modifications` no greater than the snapshot's timestamp, the snapshot shows the fragment exactly as that commit
-//!   left it.
+//! - `last_commit` is set *before* the commit is published. If a reader takes a snapshot and then finds `last_commit`
+//!   no greater than the snapshot's timestamp, the snapshot shows the fragment exactly as that commit left it.
 
 use parking_lot::RwLock;
 use std::collections::HashMap;

@@ -1,13 +1,13 @@
 //! The [`Store`]: one node's LSM database, with a single journal for all of its embedded sites.
 //!
 //! The data directory contains `LOCK` (held by the process that has it open), `FORMAT` (the layout version) and `lsm/`
-//! (the tree's files). Each site is a keyspace of the tree. The keyspace `atoll` holds the store's metadata, and
-//! `prepared` holds the records of prepared transactions.
+//! (the files of the LSM engine, fjall). Each site is an LSM keyspace. The keyspace `atoll` holds the store's metadata,
+//! and `prepared` holds the records of prepared transactions.
 //!
 //! Invariants:
-//! * The committer thread is the tree's only writer and takes the published snapshot between commits, so a snapshot
-//!   never contains a partial commit. The tree alone does not guarantee this, because flushes advance its visible
-//!   sequence number.
+//! * The committer thread is the LSM engine's only writer and takes the published snapshot between commits, so a
+//!   snapshot never contains a partial commit. The engine alone does not guarantee this, because flushes advance its
+//!   visible sequence number.
 //! * Published commits are durable, except for asynchronous ones.
 //! * After a failed write the on-disk state is unknown, so the store rejects all writes until it is reopened (Rebello
 //!   et al., *Can Applications Recover from fsync Failures?*, ATC 2020). Reads continue to work.
@@ -99,7 +99,7 @@ pub(crate) struct Shared {
     pub(crate) spaces: RwLock<Vec<Arc<Space>>>,
     /// The prepared transactions by name. A finished one stays listed until its commit is visible.
     pub(crate) prepared: Mutex<BTreeMap<Arc<str>, PreparedSummary>>,
-    // Declared last, so that the lock is released after the tree has closed.
+    // Declared last, so that the lock is released after the LSM engine has closed.
     _lock: File,
 }
 
@@ -170,7 +170,7 @@ impl Store {
         check_format(&dir)?;
         let lsm = dir.join("lsm");
         journal::check(&lsm)?;
-        // A damaged file can trigger assertions in the tree's recovery code.
+        // A damaged file can trigger assertions in the LSM engine's recovery code.
         let (db, own, records) =
             catch_unwind(AssertUnwindSafe(|| open_tree(&lsm, &options))).unwrap_or_else(|payload| {
                 let text = panic_text(payload.as_ref());
@@ -362,7 +362,7 @@ impl Drop for Store {
     }
 }
 
-/// Returns the name of a site's keyspace in the tree.
+/// Returns the name of a site's LSM keyspace.
 pub(crate) fn keyspace_name(space: &str) -> String {
     format!("site:{space}")
 }
@@ -487,7 +487,7 @@ fn open_tree(lsm: &Path, options: &StoreOptions) -> Result<(Database, Keyspace, 
 
 impl Published {
     /// Reads the stored value of a key, including its timestamp prefix. An oversized key is reported as absent, because
-    /// the tree would panic on it.
+    /// the LSM engine would panic on it.
     pub(crate) fn read(&self, space: &Space, key: &[u8]) -> Result<Option<Slice>> {
         if key.len() > MAX_KEY {
             return Ok(None);

@@ -64,7 +64,7 @@ pub struct StoredValue {
 }
 
 impl StoredValue {
-    /// Wraps a value from the tree, which consists of a timestamp and a payload.
+    /// Wraps a value from the LSM engine, which consists of a timestamp and a payload.
     pub(crate) fn committed(bytes: Slice, space: &Space) -> Result<StoredValue> {
         if bytes.len() < 8 {
             return Err(Error::new(
@@ -312,7 +312,7 @@ impl Txn {
             .map(move |entry| entry.key().map_err(|e| tree_error("reading", space.keyspace.path(), &e)))
     }
 
-    /// Acquires a lock that is held until the transaction ends. `locks` is a caller-defined lock space for the key.
+    /// Acquires a lock that is held until the transaction ends. `lock_space` is a caller-defined namespace for the key.
     /// Returns `Ok(false)` if another transaction holds the lock and `wait` is [`LockWait::Never`].
     ///
     /// # Errors

@@ -1,11 +1,11 @@
 //! A transaction's write set, ordered by key so that its scans can merge it over the snapshot.
 //!
-//! Invariant: `rollback_to(mark)` restores the state at the time that `savepoint()` returned `mark`. An undo log is
-//! maintained only while a savepoint exists, so other transactions pay nothing for it.
+//! Invariant: `rollback_to` restores the state at the time that the savepoint was created. An undo log is maintained
+//! only while a savepoint exists, so other transactions pay nothing for it.
 //!
-//! Once a transaction has used an eighth of its memory limit, its new keys go to a [`Load`], which spills whenever it
-//! reaches a quarter of the limit. Changes to committed keys stay in memory because they must be committed in one
-//! batch.
+//! Once a transaction has used an eighth of its memory limit, its new keys go to a bulk-load buffer ([`Load`]), which
+//! spills to disk whenever it reaches a quarter of the limit. Changes to committed keys stay in memory because they
+//! must be committed in one batch.
 
 use super::error::io_error;
 use super::load::Load;
@@ -16,7 +16,7 @@ use atoll_model::{Error, ErrorKind, Result};
 use fjall::Slice;
 use std::sync::Arc;
 
-/// The maximum key length that the tree accepts.
+/// The LSM engine's maximum key length.
 pub(crate) const MAX_KEY: usize = u16::MAX as usize;
 
 struct Undo {
@@ -33,9 +33,9 @@ impl Undo {
 
 struct Savepoint {
     undo: usize,
-    /// The savepoint of each part's load.
+    /// For each site, the savepoint position in its bulk-load buffer.
     loads: Vec<usize>,
-    /// The memory footprint of the write set at the savepoint, excluding loads.
+    /// The memory footprint of the write set at the savepoint, excluding bulk-load buffers.
     bytes: usize,
     deltas: Deltas,
 }
@@ -48,7 +48,7 @@ pub(crate) struct Part {
     pub(crate) map: Arc<SortedMap>,
     /// True if no key in `map` has a committed version, so that deleting the keys undoes the writes.
     pub(crate) fresh: bool,
-    /// Additional new keys. An entry in `map` takes precedence.
+    /// The bulk-load buffer, which holds additional new keys. An entry in `map` takes precedence.
     pub(crate) load: Load,
 }
 
@@ -155,7 +155,8 @@ impl WriteSet {
                 self.parts.len() - 1
             }
         };
-        // Measure from the last savepoint, because each savepoint would add a layer to the load.
+        // Count only the bytes written since the last savepoint. Otherwise each savepoint would start another small
+        // layer in the bulk-load buffer.
         let is_large = self.bytes_without_loads() > self.savepoints.last().map_or(0, |mark| mark.bytes) + memory / 8;
         let part = &mut self.parts[at];
         if let Some(payload) = payload.filter(|_| fresh && is_large && !part.map.contains(key)) {

@@ -54,11 +54,10 @@ impl BatchBuilder {
         let mut slots = Vec::with_capacity(positions.len());
         let mut columns = Vec::with_capacity(positions.len());
         for at in positions {
-            let column = codec
-                .table
-                .columns
-                .get(*at)
-                .ok_or_else(|| Error::internal(format!("table {} has no column at {at}", codec.table.name)))?;
+            let column =
+                codec.table.columns.get(*at).ok_or_else(|| {
+                    Error::internal(format!("table {} has no column at position {at}", codec.table.name))
+                })?;
             slots.push(column.id.0);
             columns.push(ColumnBuilder::new(&column.ty, &column.missing, full_at)?);
         }

@@ -31,8 +31,8 @@ type Key = (u32, u32, u16);
 
 /// The parts of a column's definition that determine its decoded values.
 ///
-/// The id alone does not identify a column: after a rolled-back `ADD COLUMN`, the next new column gets the same id,
-/// and the fragment's version does not change.
+/// The ID alone does not identify a column: after a rolled-back `ADD COLUMN`, the next new column gets the same ID, and
+/// the fragment's version does not change.
 struct Decoding {
     ty: SqlType,
     /// The value for rows that were written before the column was added.

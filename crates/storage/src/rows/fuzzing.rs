@@ -186,7 +186,7 @@ fn order(a: &Value, b: &Value) -> Ordering {
     }
 }
 
-/// Returns the element at index `at` of an Arrow array of type `ty`.
+/// Returns the element at `position` of an Arrow array of type `ty`.
 fn value_at(ty: &SqlType, array: &ArrayRef, at: usize) -> Value {
     if array.is_null(at) {
         return Value::Null;

@@ -69,7 +69,7 @@ fn integer<T: TryFrom<i64>>(ty: &SqlType, value: &Value) -> Result<T> {
     value.as_i64().and_then(|v| T::try_from(v).ok()).ok_or_else(|| mismatch(ty, value))
 }
 
-/// Rescales the decimal mantissa `value` from `scale` to `wanted`. Returns `None` on overflow or loss of digits.
+/// Rescales the decimal mantissa `value` from `scale` to `target_scale`. Returns `None` on overflow or loss of digits.
 pub(crate) fn rescale_exact(value: i128, scale: i8, wanted: i8) -> Option<i128> {
     if scale == wanted {
         return Some(value);

@@ -177,7 +177,7 @@ impl<'a> RowReader<'a> {
         }
         let slots = usize::from(u16::from_le_bytes([header[1], header[2]]));
         let (present, rest) = rest.split_at_checked(slots.div_ceil(8)).ok_or_else(|| corrupt("bitmap"))?;
-        let (ends, data) = rest.split_at_checked(slots * width).ok_or_else(|| corrupt("ends"))?;
+        let (ends, data) = rest.split_at_checked(slots * width).ok_or_else(|| corrupt("truncated offsets"))?;
         Ok(RowReader { slots, width, present, ends, data })
     }
 
@@ -207,7 +207,7 @@ impl<'a> RowReader<'a> {
             return Ok(Cell::Null);
         }
         let start = if slot == 0 { 0 } else { self.end(slot - 1) };
-        self.data.get(start..self.end(slot)).map(Cell::Bytes).ok_or_else(|| corrupt("ends"))
+        self.data.get(start..self.end(slot)).map(Cell::Bytes).ok_or_else(|| corrupt("invalid offset"))
     }
 
     /// Decodes the value in `slot`. Returns `missing` if the row predates the column.

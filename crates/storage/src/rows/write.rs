@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// Length of the fragment and index prefix of a storage key. Locks are taken on the rest of the key.
 pub(super) const KEY_PREFIX_LEN: usize = 6;
 
-/// Minimum number of new keys in one call for which they are locked in bulk and checked with a single scan.
+/// Minimum number of new keys in one call that triggers bulk locking and a uniqueness check with a single scan.
 const BULK_KEY_THRESHOLD: usize = 32;
 
 /// The transaction, replica and lock wait policy for a write.
@@ -296,8 +296,7 @@ impl TableCodec {
             }
             let entry = self.index_entry(index, fragment, &row, &key)?;
             if entry.exclusive && txn.wrote(space, &entry.key)? {
-                let columns =
-                    index.columns.iter().map(|(at, ty)| (self.table.columns[*at].name.as_str(), ty, &row[*at]));
+                let columns = index.columns.iter().map(|(i, ty)| (self.table.columns[*i].name.as_str(), ty, &row[*i]));
                 return Err(Error::new(
                     ErrorKind::UniqueViolation,
                     format!("could not create unique index \"{}\"", index.name),
@@ -312,8 +311,8 @@ impl TableCodec {
     }
 }
 
-/// Returns the position in `claims` of a key that already exists, if any. `sorted` lists the positions in ascending key
-/// order.
+/// Returns the position in `new_keys` of a key that already exists, if any. `sorted` lists the positions in ascending
+/// key order.
 fn find_existing_key(at: WriteContext<'_>, claims: &[(&[u8], &Row)], sorted: &[usize]) -> Result<Option<usize>> {
     let mut remaining = sorted;
     // A serializable transaction uses point reads, so that each key is recorded in its read set.

@@ -135,8 +135,8 @@ async fn corrupt_file_errors_name_the_directory() -> TestResult {
     let mut rejected = 0;
     for file in files {
         let good = std::fs::read(dir.path().join(&file))?;
-        // Corrupt only tables and manifests. The LSM tree correctly treats a corrupt journal tail as a write torn by a
-        // crash.
+        // Corrupt only the LSM engine's table and manifest files. The engine correctly treats a corrupt journal tail as
+        // a write torn by a crash.
         if good.len() < 16 || file.extension().is_some_and(|e| e == "jnl") {
             continue;
         }
@@ -274,7 +274,10 @@ async fn killed_processes_lose_no_acknowledged_commit() -> TestResult {
         let sites = [store.space("north")?, store.space("south")?];
         let txn = store.begin(TxnOptions::default());
         let found = read_number(&txn, &sites[0], b"n")?;
-        assert!(found >= acknowledged, "acknowledged {acknowledged}, found {found}");
+        assert!(
+            found >= acknowledged,
+            "last acknowledged commit is {acknowledged}, but last recovered commit is {found}"
+        );
         for site in &sites {
             assert_eq!(read_number(&txn, site, b"n")?, found, "the commit should be atomic across both sites");
             assert_eq!(scan_all(&txn, site, false).len() as i64, found + i64::from(found > 0));
@@ -322,7 +325,10 @@ async fn killed_loads_are_atomic() -> TestResult {
         let (sites, count) = ([store.space("north")?, store.space("south")?], store.space("count")?);
         let txn = store.begin(TxnOptions::default());
         let found = read_number(&txn, &count, b"n")?;
-        assert!(found >= acknowledged, "acknowledged {acknowledged}, found {found}");
+        assert!(
+            found >= acknowledged,
+            "last acknowledged commit is {acknowledged}, but last recovered commit is {found}"
+        );
         for site in &sites {
             let rows = txn.scan(site, Bound::Unbounded, Bound::Unbounded, false).count() as i64;
             assert_eq!(rows, found * LOAD, "round {round}");

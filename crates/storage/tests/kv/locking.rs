@@ -104,12 +104,17 @@ async fn bulk_locks_behave_like_single_locks() -> TestResult {
     assert!(b.lock(0, &[10], LockMode::Shared, LockWait::Never).await?);
     assert!(b.lock(1, &[3], LockMode::Shared, LockWait::Never).await?);
     // Waiting for one of those keys now closes a cycle.
-    let error =
-        b.lock(0, &[4], LockMode::Exclusive, WAIT).await.expect_err("should deadlock because a waits for key 7");
+    let error = b
+        .lock(0, &[4], LockMode::Exclusive, WAIT)
+        .await
+        .expect_err("should deadlock because transaction `a` waits for key 7");
     assert_eq!(error.kind(), ErrorKind::Deadlock);
     b.rollback();
     assert!(load.await??);
-    assert!(a.lock(0, &[5], LockMode::Exclusive, LockWait::Never).await?, "a should already hold this lock");
+    assert!(
+        a.lock(0, &[5], LockMode::Exclusive, LockWait::Never).await?,
+        "transaction `a` should already hold this lock"
+    );
     assert!(!lock_run(&a, 5, 6, LockWait::Never).await? || a.lock(0, &[5], LockMode::Shared, WAIT).await?);
     let c = Arc::new(store.begin(TxnOptions::default()));
     let short = LockWait::Timeout(Duration::from_millis(30));
@@ -127,7 +132,7 @@ async fn bulk_locks_behave_like_single_locks() -> TestResult {
     Ok(())
 }
 
-/// Covers another transaction that holds fewer, and more, single locks than the bulk request has keys.
+/// Tests both cases: the other transaction holds fewer single-key locks than the bulk request has keys, or more.
 #[tokio::test]
 async fn bulk_locks_detect_conflicting_single_locks() -> TestResult {
     let dir = tempfile::tempdir()?;
@@ -142,7 +147,7 @@ async fn bulk_locks_detect_conflicting_single_locks() -> TestResult {
         assert!(!lock_run(&a, 90, 110, LockWait::Never).await?, "{held}");
         assert!(
             !b.lock(0, &[90], LockMode::Shared, LockWait::Never).await?,
-            "a should hold the keys that did not conflict"
+            "transaction `a` should hold the keys that did not conflict"
         );
         assert!(lock_run(&a, 60, 99, LockWait::Never).await?, "{held}");
         drop(b);

@@ -43,7 +43,7 @@ async fn prepared_writes_locks_and_sizes_persist_until_finished() -> TestResult 
         Some(ErrorKind::NoActiveTransaction)
     );
     assert_eq!(error_kind(txn.put(&space, b"late", b"")), Some(ErrorKind::NoActiveTransaction));
-    // The handle ended with the prepare, so this rollback has no effect.
+    // Preparing ended the transaction handle, so this rollback has no effect.
     txn.rollback();
     drop(txn);
     for reopened in [false, true, true] {
@@ -300,7 +300,10 @@ async fn prepared_transactions_survive_kill() -> TestResult {
             assert!(store.finish(name, true, 0).await?);
         }
         let found = committed + prepared.len() as i64;
-        assert!(found >= acknowledged, "acknowledged {acknowledged}, found {found}");
+        assert!(
+            found >= acknowledged,
+            "last acknowledged commit is {acknowledged}, but last recovered commit is {found}"
+        );
         let txn = store.begin(TxnOptions::default());
         for site in &sites {
             assert_eq!(read_number(&txn, site, b"n")?, found, "the transaction should be atomic across both sites");
@@ -360,7 +363,7 @@ fn reader(store: &Store, space: &Arc<Space>) -> atoll_model::Result<Txn> {
 async fn protects_read_set_of_prepared_transaction() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (mut store, mut space) = open(dir.path())?;
-    // The prepare fails if the read set changed before it.
+    // Preparing fails if another transaction has already modified the read set.
     for key in [b"c", b"k"] {
         let txn = reader(&store, &space)?;
         txn.put(&space, b"own", b"")?;
@@ -413,8 +416,8 @@ async fn prevents_write_skew_between_prepared_transactions() -> TestResult {
     let (a, b) = (skewed(b"m", b"n")?, skewed(b"n", b"o")?);
     a.prepare("a").await?;
     b.commit().await?;
-    // A transaction that started before the prepared one committed did not see its writes either. It commits later, so
-    // it must fail.
+    // A transaction that started before the prepared transaction committed did not see its writes either. Because it
+    // commits after the prepared transaction, it must fail.
     let late = skewed(b"n", b"w")?;
     store.finish("a", true, 0).await?;
     assert_eq!(error_kind(late.commit().await), Some(ErrorKind::SerializationFailure));

@@ -1,7 +1,7 @@
 //! Reads an application's SQL files and applies the statements that the database does not have yet.
 //!
-//! Invariant: each statement is applied once, in the same transaction as its record in the table [`APPLIED_TABLE`], so an
-//! interrupted `atoll up` resumes where it stopped. A changed endpoint or consumer replaces the old one. A changed
+//! Invariant: each statement is applied once, in the same transaction as its record in the table [`APPLIED_TABLE`], so
+//! an interrupted `atoll up` resumes where it stopped. A changed endpoint or consumer replaces the old one. A changed
 //! definition of any other object is rejected, because the object may contain rows.
 
 use std::fmt;
@@ -188,7 +188,7 @@ struct Applied {
     sql: String,
 }
 
-/// Applies the statements that the database does not have yet. `moved` lists existing sites to redirect to other
+/// Applies the statements that the database does not have yet. `redirects` lists existing sites to redirect to other
 /// servers.
 pub(super) async fn apply(
     client: &mut Client,
@@ -286,9 +286,9 @@ async fn redirect_sites(client: &mut Client, placement: &Placement) -> Result<()
     Ok(())
 }
 
-/// Drops the endpoints and consumers that are no longer in any file, and removes their records and those of their
-/// grants. Also removes the records of those that were dropped manually, so that they are recreated. Returns the number
-/// dropped.
+/// Drops the endpoints and consumers that are no longer in any file, and removes the records of their CREATE and GRANT
+/// statements. Also removes the records of manually dropped endpoints and consumers, so that they are recreated.
+/// Returns the number of objects dropped.
 async fn drop_removed_objects(client: &mut Client, files: &[File], applied: &mut Vec<Applied>) -> Result<usize> {
     let existing = "SELECT 'ENDPOINT ' || method || ' ' || quote_literal(path) FROM atoll.endpoints \
                  UNION ALL SELECT 'CONSUMER ' || quote_ident(name) FROM atoll.consumers";

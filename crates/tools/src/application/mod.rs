@@ -38,7 +38,7 @@ pub enum ApplicationError {
         source: std::io::Error,
     },
     /// `atoll.toml` is invalid.
-    #[error("{path}: {why}")]
+    #[error("{path}: {reason}")]
     Manifest {
         /// The file's path.
         path: PathBuf,
@@ -61,7 +61,7 @@ FRAGMENT, or start over with `atoll clean`"
     #[error(transparent)]
     Client(#[from] ClientError),
     /// A statement in a file was rejected.
-    #[error("{file}:{line}: {why}")]
+    #[error("{file}:{line}: {reason}")]
     Statement {
         /// The file's name.
         file: String,
@@ -71,7 +71,7 @@ FRAGMENT, or start over with `atoll clean`"
         why: String,
     },
     /// `checks.http` is invalid.
-    #[error("checks.http:{line}: {why}")]
+    #[error("checks.http:{line}: {reason}")]
     Check {
         /// The line number.
         line: usize,

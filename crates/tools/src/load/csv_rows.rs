@@ -1,4 +1,4 @@
-//! Converts the rows of a CSV file to the rows that COPY gets.
+//! Converts the rows of a CSV file to the rows that are sent to COPY.
 //!
 //! Invariant: fields are split as the server splits them, and a field that needs no conversion is sent byte for byte.
 
@@ -19,7 +19,7 @@ pub struct CsvRows {
     rules: ValueRules,
     /// The kinds of the loaded columns, up to the last one that is not text.
     kinds: Vec<Kind>,
-    /// True if the flags may change any row.
+    /// True if the command-line options may change any row, which disables the fast path.
     converts_all: bool,
     /// The number of rows that remain to be examined for warnings.
     sample: usize,

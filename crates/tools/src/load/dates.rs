@@ -1,4 +1,4 @@
-//! Ambiguous dates: the `--date-order` flag, and the warning that a file gets without it.
+//! Ambiguous dates: the `--date-order` flag, and the warning that is printed if the flag is omitted.
 //!
 //! Invariant: this module never changes a value. The server parses every date, according to its `DateStyle`.
 
@@ -45,7 +45,7 @@ pub async fn server_reads_month_first(target: &Target) -> Result<bool, ClientErr
     Ok(is_default)
 }
 
-/// A value that is a different date in another order.
+/// A value that would be a different date if its fields were read in another order.
 #[derive(Debug)]
 pub struct AmbiguousDate {
     column: String,

@@ -7,7 +7,7 @@ use std::io::{self, Read};
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_16BE, UTF_16LE};
 use memchr::memchr_iter;
 
-/// Bytes decoded at once.
+/// The number of bytes decoded at a time.
 const CHUNK: u64 = 64 << 10;
 
 /// The advice for text that is not UTF-8.

@@ -193,12 +193,12 @@ fn read_header(header: &[u8], table: &[TableColumn], options: Option<u8>) -> Res
         parsed_headers.push((known == reading.names.len(), known, reading));
     }
     let fitting = parsed_headers.iter().filter(|(fits, ..)| *fits).count();
-    // The comma wins if it fits, even if column names contain other delimiters.
+    // Prefer the comma if it matches the table, even if column names contain other delimiters.
     if fitting > 1 && parsed_headers.first().is_some_and(|(fits, ..)| !fits) {
         return Err("the header matches the table with more than one delimiter; specify one with --delimiter".into());
     }
-    // Take the first delimiter that fits, or else the closest match for the error message. The order is reversed
-    // because `max_by_key` returns the last of equal elements.
+    // Take the first delimiter that matches the table, or else the closest match for the error message. The order is
+    // reversed because `max_by_key` returns the last of equal elements.
     let best = parsed_headers.into_iter().rev().max_by_key(|(fits, known, _)| (*fits, if *fits { 0 } else { *known }));
     best.map(|(_, _, reading)| reading).ok_or_else(|| "could not parse the header".into())
 }

@@ -47,7 +47,7 @@ impl ThousandsSeparator {
     }
 }
 
-/// The result of reading a value.
+/// The result of parsing a value of a number column.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reading {
     /// The value is sent unchanged, and the server accepts or rejects it.

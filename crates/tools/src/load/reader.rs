@@ -83,8 +83,8 @@ pub struct ReadResult {
 }
 
 impl Reader {
-    /// Opens a file and detects its format. `read` counts the bytes read. With `check_dates`, the reader looks for
-    /// ambiguous dates.
+    /// Opens a file and detects its format. `bytes_read` counts the bytes read. With `check_dates`, the reader looks
+    /// for ambiguous dates.
     ///
     /// # Errors
     /// Fails if the file cannot be read, or needs more flags to be read.
@@ -233,7 +233,8 @@ impl Reader {
             return self.reject(line, record, &bad);
         }
         self.dates.observe(line, &batch.data[start..]);
-        // The reject file shows source rows. A batch stores them separately only once a row was changed.
+        // The reject file shows source rows. A batch stores them separately only after conversion has changed one of
+        // its rows.
         if batch.raw.is_none() && batch.data[start..] != *source {
             batch.raw = Some((batch.data[..start].to_vec(), batch.ends.clone()));
         }

@@ -9,15 +9,15 @@ use super::pipeline::{LineRange, RowsOutcome};
 pub struct LoadReport {
     /// The line ranges in file order. Adjacent ranges are merged if they have the same outcome, unless it is unknown.
     parts: Vec<LineRange>,
-    /// The first line from which nothing was loaded.
+    /// The line from which on nothing was loaded, and at which the load can resume.
     rest: Option<u64>,
     /// The unit of positions: `line`, or `object` for a JSON array.
     unit: &'static str,
 }
 
 impl LoadReport {
-    /// Builds the report from ranges in any order. `rest` is the first line that was not attempted, or `None` if all
-    /// were.
+    /// Builds the report from ranges in any order. `resume_line` is the first line that was not attempted, or `None` if
+    /// all were.
     pub fn new(mut tried: Vec<LineRange>, mut rest: Option<u64>, unit: &'static str) -> Self {
         tried.sort_by_key(|part| part.first);
         let mut parts: Vec<LineRange> = Vec::new();

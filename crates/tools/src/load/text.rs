@@ -1,7 +1,7 @@
 //! Opens input files and normalizes them to UTF-8 with LF or CRLF line endings.
 //!
-//! Invariant: a file's compression and encoding are determined by its first [`HEAD_BYTES`] bytes and `--encoding`, never by
-//! its name. A plain UTF-8 file is passed through unchanged.
+//! Invariant: a file's compression and encoding are determined by its first [`HEAD_BYTES`] bytes and `--encoding`,
+//! never by its name. A plain UTF-8 file is passed through unchanged.
 
 use std::fs::File;
 use std::io::{self, BufReader, Cursor, Read};

@@ -87,9 +87,10 @@ impl ValueRules {
             Kind::Text => Ok(None),
             // `null` is valid JSON.
             Kind::Json if text == "null" => Ok(None),
-            // A file with a marker such as `n/a` often has empty cells too.
+            // Empty values are NULL too, because a file with a NULL marker such as `n/a` often also has empty cells.
             _ if text.is_empty() => Ok(Some(Replacement::Null)),
-            // Some programs quote every field. A quoted marker such as "-999" is a valid value and stays one.
+            // Some programs quote every field, including the NULL marker. A quoted marker that is also a valid value,
+            // such as "-999", is loaded as that value.
             _ if text == self.null && is_placeholder(text) => Ok(Some(Replacement::Null)),
             Kind::Json | Kind::Typed => Ok(None),
             Kind::Integer | Kind::Decimal => match self.numbers.read(text, kind == Kind::Integer) {
@@ -109,7 +110,7 @@ fn is_placeholder(text: &str) -> bool {
 
 /// Returns a hint about the flag that would load a row rejected with this message.
 ///
-/// The hint is derived from the message, so that valid rows pay nothing for it.
+/// The hint is derived from the message, so it adds no cost for valid rows.
 pub fn hint(reason: &str) -> Option<String> {
     if reason.starts_with("invalid byte sequence") && !reason.ends_with("0x00") {
         return Some(encoding::HINT.into());

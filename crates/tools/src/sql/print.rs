@@ -1,7 +1,7 @@
 //! Prints results: aligned as in psql, or as CSV, JSON or unaligned text.
 //!
-//! Invariant: memory use is bounded. Aligned tables compute their column widths from the first [`WIDTH_SAMPLE_ROWS`] rows and
-//! stream the rest. The other formats stream from the first row.
+//! Invariant: memory use is bounded. Aligned tables compute their column widths from the first [`WIDTH_SAMPLE_ROWS`]
+//! rows and stream the rest. The other formats stream from the first row.
 
 use std::io::{self, Write};
 

@@ -12,7 +12,7 @@ use atoll_cli::term;
 pub struct Shell {
     /// The server.
     pub target: Target,
-    /// The connection to it.
+    /// The connection to the server.
     pub client: Client,
     /// How results are printed.
     pub style: Style,

@@ -48,8 +48,8 @@ pub struct S3 {
     /// The site's name, for errors.
     site: Arc<str>,
     options: Arc<Options>,
-    /// The endpoint of this client includes the prefix, because a [`Path`] cannot represent every prefix: it has no
-    /// empty segments, as in `media//name`.
+    /// The client used for individual objects. Its endpoint includes the prefix, because a [`Path`] cannot represent a
+    /// prefix with empty segments, such as the one in `media//name`.
     objects: AmazonS3,
     /// The client used for listing. Its endpoint is the bucket itself.
     bucket: AmazonS3,

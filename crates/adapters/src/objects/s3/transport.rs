@@ -1,8 +1,8 @@
-//! The HTTP client below `object_store`: a connection pool with Atoll's timeouts and bounds.
+//! The HTTP client that `object_store` uses: a connection pool with Atoll's timeouts and size limits.
 //!
 //! Invariants: a request goes only to the host that the site's options name, never to a proxy from the environment or
-//! to the target of a redirect. Every response but an object's bytes is read here, within a size limit. Every error
-//! response becomes a [`S3Failure`], even if its status is 200.
+//! to the target of a redirect. All response bodies except object data are buffered here, up to a size limit. Every
+//! error response becomes a [`S3Failure`], even if its status is 200.
 
 use super::failure::S3Failure;
 use crate::http::tls_config;
@@ -23,7 +23,8 @@ use tokio::time::timeout;
 /// The largest response that is read into memory.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
-/// Multiplies the timeout of uploads, whose response arrives only after the whole body has been sent.
+/// The factor by which the timeout is extended for uploads, whose response arrives only after the whole body has been
+/// sent.
 const UPLOAD_TIMEOUT_FACTOR: u32 = 4;
 
 const MAX_IDLE_CONNECTIONS: usize = 32;
@@ -108,8 +109,9 @@ impl HttpService for Transport {
     }
 }
 
-/// Makes sure that a successful response to a range request has the status 206, which the library requires. HTTP lets
-/// a server send the whole object with 200 instead. That is usable if the whole object was requested.
+/// Ensures that a successful response to a range request has status 206, which the library requires. HTTP lets a server
+/// send the whole object with status 200 instead. Such a response is accepted only if the range covers the whole
+/// object.
 fn partial_content(mut response: HttpResponse, range: &HeaderValue) -> Result<HttpResponse, HttpError> {
     if response.status() == StatusCode::PARTIAL_CONTENT {
         return Ok(response);

@@ -25,7 +25,7 @@ impl EmbeddedEngine {
         txn.commit().await.map(drop)
     }
 
-    /// Returns the restore count, or `None` if the store was never marked.
+    /// Returns the restore count, or `None` if the store's members were never marked stale.
     pub(super) fn restore_count(&self, txn: &Txn) -> Result<Option<i64>> {
         let Some(stored) = txn.get(&self.meta, KEY)? else { return Ok(None) };
         let bytes = <[u8; 8]>::try_from(stored.payload())

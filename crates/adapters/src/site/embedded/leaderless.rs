@@ -19,7 +19,8 @@ use std::sync::atomic::Ordering;
 /// The key of [`LeaderlessReplica::stale_mark`] in the node metadata.
 const STALE_MARK: &[u8] = b"leaderless-stale-mark";
 
-/// Returns the stored stale mark, or 0 if there is none.
+/// Returns the stored stale mark: the timestamp at which the leaderless replicas were last marked stale, or 0 if they
+/// never were.
 pub(super) fn stored_stale_mark(store: &Store, meta: &Space) -> Result<u64> {
     let txn = store.begin(TxnOptions { read_only: true, ..TxnOptions::default() });
     let Some(stored) = txn.get(meta, STALE_MARK)? else { return Ok(0) };

@@ -88,8 +88,8 @@ async fn differences(inner: &BranchInner, link: &Link, layout: &Layout) -> Resul
     Ok(all)
 }
 
-/// Compares the column at position `at` with its definition. `is_ordered` is true if the column is part of the key or
-/// an index.
+/// Compares the column at `position` with its definition. `is_indexed` is true if the column is part of the key or an
+/// index.
 fn column_drift(link: &Link, layout: &Layout, at: usize, found: &ExistingColumn, is_ordered: bool) -> Option<Drift> {
     let column = &layout.table.columns[at];
     let mismatch = |reason: &str| Some(drift::column_mismatch(&column.name, reason));

@@ -70,7 +70,7 @@ pub(super) struct BranchInner {
     pub(super) seen: Mutex<ReadSet>,
     /// Scans that must finish before the next write.
     scans: Mutex<Vec<Weak<scan::Cursor>>>,
-    /// Objects to drop after commit or rollback.
+    /// Indexes to drop after commit or rollback.
     pub(super) leftovers: Mutex<Leftovers>,
     /// The fragments whose tables the main transaction has used.
     touched: Mutex<HashSet<FragmentId>>,
@@ -193,8 +193,8 @@ impl BranchInner {
             (state.link.take(), state.stale)
         };
         if let Some(reading) = reading.filter(|_| !stale) {
-            // Keep the read transaction's snapshot, which shows what the statement has read. Without a second
-            // connection, that information is lost.
+            // Retain the read transaction, whose snapshot shows which row versions the statement has read. If no second
+            // connection is free for the main transaction, that snapshot is lost.
             let spare = self.site.pool.try_get().await;
             self.seen.lock().keep_view(spare.is_some().then(|| reading.clone()));
             if let Some(lease) = spare {
@@ -207,8 +207,8 @@ impl BranchInner {
         self.link(kind, &begin).await
     }
 
-    /// Records that the transaction has used the table. Until it ends, its metadata lock blocks DDL on the table,
-    /// including DDL for this branch.
+    /// Records that the transaction has used the table. Until the transaction ends, its metadata lock blocks DDL on the
+    /// table, including DDL for this branch.
     pub(super) fn touch(&self, layout: &Layout) {
         self.touched.lock().insert(layout.fragment);
     }
@@ -271,7 +271,7 @@ impl BranchInner {
     }
 
     /// Ends the branch and returns its transaction for committing or preparing. Returns `None` if there is nothing to
-    /// commit. If `always` is true, a write transaction is returned even if it has not written.
+    /// commit. If `even_without_writes` is true, a write transaction is returned even if it has not written.
     async fn take_for_commit(&self, always: bool) -> Result<Option<Arc<Link>>> {
         let _guard = self.transaction_lock.lock().await;
         let mut state = self.state.lock();

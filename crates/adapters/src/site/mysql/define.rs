@@ -4,10 +4,10 @@
 //! Therefore:
 //!
 //! * New tables, columns and indexes are added before the commit. A rollback leaves them behind: an empty table, an
-//!   unused column, or an index that is not registered in the parts table ([`super::system`]). Leftover tables and
+//!   unused column, or an index that is not registered in `atoll_parts` ([`super::system`]). Leftover tables and
 //!   columns are replaced when their id is used again. Leftover indexes are dropped when the transaction ends or when
 //!   they reject a write ([`super::unique_violation`]).
-//! * Indexes are dropped after the commit. Columns are dropped by the table's next change.
+//! * Indexes are dropped after the commit. Columns are dropped by the table's next schema change.
 //! * DDL is avoided where possible. A column is named after its id, and is nullable at the site because Atoll checks
 //!   NOT NULL itself.
 //!
@@ -52,7 +52,7 @@ struct DropCandidate {
     fragment: FragmentId,
     relation: String,
     name: String,
-    /// The uniqueness, id and columns that this transaction created it with. Empty for other indexes.
+    /// The index's uniqueness, id and columns, if this transaction created the index. Empty otherwise.
     shape: String,
 }
 
@@ -159,7 +159,8 @@ async fn execute(inner: &BranchInner, layout: &Layout, command: &str) -> Result<
     })
 }
 
-/// Registers the table (`""`) or an index as part of the transaction. Returns false if it is already registered.
+/// Registers an index, or the table itself if `part` is empty, in `atoll_parts` as part of the transaction. Returns
+/// false if it is already registered.
 async fn register_part(inner: &BranchInner, link: &Link, layout: &Layout, part: &str) -> Result<bool> {
     let sql = format!(
         "INSERT INTO {} (fragment, part) VALUES ({}, {})",
@@ -376,10 +377,10 @@ async fn drop_leftover_indexes(inner: &BranchInner, layout: &Layout) -> Result<(
 }
 
 /// Returns true if the site's columns are exactly those that Atoll would create.
-fn is_as_declared(found: &HashMap<String, ExistingColumn>, layout: &Layout) -> bool {
-    found.len() == layout.table.columns.len()
+fn is_as_declared(site_columns: &HashMap<String, ExistingColumn>, layout: &Layout) -> bool {
+    site_columns.len() == layout.table.columns.len()
         && layout.table.columns.iter().enumerate().all(|(at, column)| {
-            found.get(&layout.site_name(column)).is_some_and(|found| {
+            site_columns.get(&layout.site_name(column)).is_some_and(|found| {
                 let site = types::from_site_type(&found.declared);
                 site.is_some_and(|site| types::is_compatible(&site, &column.ty, true))
                     && found.not_null == layout.key.contains(&at)

@@ -59,7 +59,7 @@ fn canonical(layout: &Layout) -> Option<String> {
 /// Returns an SQL expression that formats a non-NULL value as Atoll does.
 fn text_expression(ty: &SqlType, column: &str) -> Option<String> {
     let utf8 = format!("CONVERT({column} USING utf8mb4)");
-    // The text must contain a decimal point.
+    // Strip trailing zeros. This requires that the text contains a decimal point.
     let without_zeros = |text: &str| format!("TRIM(TRAILING '.' FROM TRIM(TRAILING '0' FROM CAST({text} AS CHAR)))");
     // Use six fractional digits, regardless of the column's precision.
     let temporal = |ty: &str| without_zeros(&format!("CAST({column} AS {ty}(6))"));

@@ -143,11 +143,12 @@ impl Layout {
     /// Returns the index hint that prevents a locking statement from scanning the table and blocking on unrelated row
     /// locks.
     pub(super) fn key_index_hint(&self) -> &'static str {
-        // An adopted table's key may not be its primary key. Statements on it name a single key, which needs no hint.
+        // An adopted table's key may not be its primary key. Statements on it look up a single key, which needs no
+        // hint.
         if self.adopted { "" } else { " FORCE INDEX (PRIMARY)" }
     }
 
-    /// Returns how many keys one statement may name.
+    /// Returns how many keys one statement may look up.
     pub(super) fn max_keys_per_statement(&self, limit: usize) -> usize {
         if self.adopted { 1 } else { limit }
     }

@@ -108,7 +108,7 @@ pub(super) struct Link {
     pub(super) packet_limit: PacketLimit,
     /// Deferred commands, which run before the next statement.
     queued: Mutex<String>,
-    /// The error that made the link unusable.
+    /// The error that made the connection unusable.
     poisoned: Mutex<Option<Error>>,
     /// True if a transaction is open.
     open: AtomicBool,
@@ -123,7 +123,8 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Creates a link. The `begin` commands are deferred until the first statement.
+    /// Wraps a pooled connection and starts a transaction on it. The `begin` commands are deferred until the first
+    /// statement.
     pub(super) fn begin(lease: Lease, site: SiteName, control: Arc<Pool>, kind: TransactionKind, begin: &str) -> Self {
         Link {
             site,
@@ -195,7 +196,7 @@ impl Link {
         row_error.map_or(Ok(()), Err)
     }
 
-    /// Runs a query and passes its rows to `reader` as they arrive. Cancels the query if no more rows are wanted.
+    /// Runs a query and passes its rows to `sink` as they arrive. Cancels the query if no more rows are wanted.
     pub(super) async fn stream(&self, sql: &str, reader: &mut impl RowSink) -> Result<()> {
         self.check_size(sql, &Params::none())?;
         let mut row_error = None;
@@ -229,7 +230,7 @@ impl Link {
         row_error.map_or(Ok(()), Err)
     }
 
-    /// Waits for the server's response. If the reader is abandoned meanwhile, interrupts the statement and keeps
+    /// Waits for the server's response. If the sink wants no more rows meanwhile, interrupts the statement and keeps
     /// waiting.
     async fn await_or_interrupt<T>(
         &self,
@@ -298,8 +299,8 @@ impl Link {
                 return Err(error);
             }
             let Some(lease) = lease.as_mut() else { return Err(ended()) };
-            // A lost connection would already have poisoned the link. A statement was therefore abandoned, possibly
-            // because the site is not responding.
+            // A lost connection would already have been poisoned. The disconnect therefore means that a statement was
+            // abandoned, possibly because the site is not responding.
             if lease.conn.is_disconnected() {
                 let reason = || self.control.down().unwrap_or_else(|| abandoned(&self.site));
                 return Err(self.poisoned.lock().get_or_insert_with(reason).clone());
@@ -317,7 +318,7 @@ impl Link {
         .await
     }
 
-    /// Converts a driver error, and poisons the link if the error ended the connection or the transaction.
+    /// Converts a driver error, and poisons the connection if the error ended the connection or its transaction.
     fn handle_error(&self, error: mysql_async::Error) -> Error {
         let lost = !matches!(error, mysql_async::Error::Server(_));
         let converted = self.site.mysql(error);
@@ -335,8 +336,8 @@ impl Link {
         converted
     }
 
-    /// Waits for a response, and marks the link as abandoned if the wait is cancelled. The wait fails if the site also
-    /// stops responding on other connections.
+    /// Waits for a response, and marks the connection as abandoned if the wait is cancelled. The wait fails if the site
+    /// also stops responding on other connections.
     async fn await_response<T>(&self, response: impl Future<Output = Result<T>>) -> Result<T> {
         let mut guard = InFlightGuard { link: self, completed: false };
         self.in_flight.fetch_add(1, Ordering::Relaxed);
@@ -359,7 +360,7 @@ impl Link {
         self.prepared.store(true, Ordering::Relaxed);
     }
 
-    /// Starts a rollback without waiting for it. Scans that still hold the link will fail.
+    /// Starts a rollback without waiting for it. Scans that still use the connection will fail.
     pub(super) fn rollback(&self) {
         if !self.open.load(Ordering::Relaxed) {
             return;
@@ -367,7 +368,8 @@ impl Link {
         self.poisoned.lock().get_or_insert_with(ended);
         let busy = self.in_flight.load(Ordering::Relaxed) > 0;
         if busy && self.kind == TransactionKind::ReadOnly {
-            // The transaction holds no locks. Let the running statement finish; dropping the link ends the transaction.
+            // The transaction holds no locks, so let the running statement finish. Dropping `self` ends the
+            // transaction.
             return;
         }
         if busy {

@@ -90,16 +90,16 @@ async fn lock_chunk(
         LockWait::SkipLocked => format!("{clause} SKIP LOCKED"),
     };
     let rows = fetch_rows(link, layout, keys, &clause).await?;
-    let mut found: Vec<LockAttempt> =
+    let mut attempts: Vec<LockAttempt> =
         keys.iter().map(|key| LockAttempt { locked: true, row: rows.get(&hash(key)).cloned() }).collect();
-    if wait == LockWait::SkipLocked && found.iter().any(|f| f.row.is_none()) {
+    if wait == LockWait::SkipLocked && attempts.iter().any(|f| f.row.is_none()) {
         // Distinguish missing rows from rows that another transaction has locked.
         let existing = fetch_rows(link, layout, keys, "").await?;
-        for (key, found) in keys.iter().zip(&mut found).filter(|(_, found)| found.row.is_none()) {
+        for (key, found) in keys.iter().zip(&mut attempts).filter(|(_, found)| found.row.is_none()) {
             found.locked = !existing.contains_key(&hash(key));
         }
     }
-    Ok(found)
+    Ok(attempts)
 }
 
 /// Fetches the rows with the given keys, indexed by key hash.
@@ -132,7 +132,7 @@ async fn changed_since(
     found: &[LockAttempt],
 ) -> Result<Vec<bool>> {
     let numbers: Vec<u64> = keys.iter().map(|key| key_hash(layout.fragment, key)).collect();
-    let now: Vec<Option<u64>> = found.iter().map(|found| found.row.as_ref().map(row_hash)).collect();
+    let now: Vec<Option<u64>> = found.iter().map(|attempt| attempt.row.as_ref().map(row_hash)).collect();
     let (before, view) = {
         let seen = inner.seen.lock();
         (numbers.iter().map(|key| seen.prior_read(*key)).collect::<Vec<_>>(), seen.view())
@@ -173,11 +173,11 @@ async fn check_unchanged(
     link: &Link,
     layout: &Layout,
     keys: &[Vec<Value>],
-    found: &[LockAttempt],
+    attempts: &[LockAttempt],
 ) -> Result<Vec<bool>> {
     let seen = fetch_rows(link, layout, keys, "").await?;
     let same = |(key, found): (&Vec<Value>, &LockAttempt)| !found.locked || seen.get(&hash(key)) == found.row.as_ref();
-    if keys.iter().zip(found).all(same) {
+    if keys.iter().zip(attempts).all(same) {
         return Ok(vec![false; keys.len()]);
     }
     Err(locks::concurrent_update())
@@ -216,7 +216,7 @@ pub(super) async fn find_unique(
 
 /// The value locks to take for one index.
 struct ValueLockRequest {
-    /// The lock number of the index itself.
+    /// The lock ID of the index itself.
     index_lock: u64,
     /// True if the replica's own index is sufficient to enforce uniqueness.
     is_locally_unique: bool,
@@ -260,7 +260,7 @@ async fn acquire_value_locks(
     lock_numbers(inner, link, &wanted.numbers, mode).await
 }
 
-/// Locks the given lock numbers in ascending order, to avoid deadlocks.
+/// Acquires the locks with the given IDs in ascending order, to avoid deadlocks.
 async fn lock_numbers(inner: &BranchInner, link: &Link, wanted: &BTreeSet<u64>, mode: LockMode) -> Result<()> {
     let sql = format!(
         "SELECT k FROM {} FORCE INDEX (PRIMARY) WHERE k IN ({}) ORDER BY k {}",

@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 
 /// The variables to check. No server has all of them.
 const VARIABLES: &str = "'read_only', 'super_read_only', 'transaction_read_only', 'tx_read_only', 'innodb_read_only', \
-     'innodb_flush_log_at_trx_commit', 'log_bin', 'sync_binlog', 'wsrep_on', 'group_replication_group_name'";
+'innodb_flush_log_at_trx_commit', 'log_bin', 'sync_binlog', 'wsrep_on', 'group_replication_group_name'";
 
 /// The server's global variables, by name.
 struct Variables(HashMap<String, String>);
@@ -56,7 +56,8 @@ pub(super) async fn check_server(site: &SharedSite) -> Result<()> {
     problems.extend(read_only_problems(&variables));
     problems.extend(durability_problems(link.flavor, &variables));
     drop(link);
-    // Close idle connections. A session keeps its initial privileges and access mode, so it would not see the fix.
+    // Close idle connections. A session keeps its initial privileges and access mode, so it would still fail the check
+    // after the administrator has fixed the problem.
     if !problems.is_empty() {
         site.control.close_idle();
     }

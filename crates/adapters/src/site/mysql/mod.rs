@@ -3,22 +3,22 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `options` | connection options; passwords do not leave this module |
-//! | `connection`, `link` | connections, and the transactions on them |
-//! | `site`, `branch`, `beginning`, `seen` | the `Site` and `Branch` traits; tracking of the rows that a statement has read |
+//! | `connection`, `site_connection` | connections, and the transactions on them |
+//! | `site`, `branch`, `begin`, `read_set` | the `Site` and `Branch` traits; tracking of the rows that a statement has read |
 //! | `system` | Atoll's system tables at the site: prepared transactions, value locks and replicas |
-//! | `layout`, `define`, `types`, `adopt`, `survey` | table names, DDL and types; adoption of existing tables |
-//! | `scan`, `lock`, `write`, `clash` | reading, locking, writing, and reporting unique violations |
+//! | `layout`, `define`, `types`, `adopt`, `introspect` | table names, DDL and types; adoption of existing tables |
+//! | `scan`, `lock`, `write`, `unique_violation` | reading, locking, writing, and reporting unique violations |
 //! | `member` | requirements for servers and tables in a replica group |
-//! | `marks` | ownership markers |
+//! | `ownership_markers` | ownership markers |
 //! | `digest` | replica digests |
-//! | `query`, `answer` | SQL for pushed-down queries, and their results |
+//! | `query`, `results` | SQL for pushed-down queries, and their results |
 //! | `values` | wire encoding of values |
 //! | `error` | translation of server errors |
 //!
 //! Differences from a PostgreSQL site:
 //!
-//! * A transaction that may write is an `XA` transaction from the start, with a generated id. When it is prepared, it
-//!   inserts the transaction coordinator's name for it into the ledger table.
+//! * A transaction that may write is an `XA` transaction from the start, with a generated XID. Preparing it inserts a
+//!   row into `atoll_branches` that maps the transaction coordinator's name for the branch to that XID.
 //! * DDL takes effect immediately and cannot be rolled back. Nothing that the committed schema needs is therefore
 //!   dropped before the commit. Objects left by a rolled-back change are distinguished from valid ones and dropped
 //!   later (`define`).

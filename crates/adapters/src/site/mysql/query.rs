@@ -4,8 +4,8 @@
 //!
 //! * Text in tables that Atoll created, and in keys, has a binary collation (`types`). Other text may have any
 //!   collation, so it is compared with `CAST(… AS BINARY)`. Padding and case folding never apply.
-//! * The server sorts and groups by only the first [`MAX_SORT_LENGTH`] bytes. Text of unbounded length is therefore grouped by
-//!   its SHA-256, and sorting by it is rejected.
+//! * The server sorts and groups by only the first [`MAX_SORT_LENGTH`] bytes. Text of unbounded length is therefore
+//!   grouped by its SHA-256, and sorting by it is rejected.
 //! * The server sorts NULLs first. Where they must come last, `x IS NULL` is added as a preceding sort key.
 //! * The server uses 64-bit integer arithmetic. Narrower results are shifted to the 64-bit limits, so that the server
 //!   detects their overflow.
@@ -96,8 +96,8 @@ impl Statement {
         sources.len() == 1 && filter.is_empty() && group.is_none() && order.is_empty() && !cut && plain
     }
 
-    /// Returns the SQL text. If `whole` is true, all columns of the tables follow the result columns. `clause` is the
-    /// locking clause.
+    /// Returns the SQL text. If `with_all_columns` is true, all columns of the tables follow the result columns.
+    /// `clause` is the locking clause.
     pub(super) fn sql(&self, whole: bool, clause: &str) -> Result<String> {
         let mut writer = Writer { layouts: &self.layouts, query: &self.query, keys: vec![], use_aliases: false };
         let mut extra_columns = vec![];

@@ -4,9 +4,9 @@
 //! The server does not expose row versions, so values are compared. A row with the same values counts as unchanged,
 //! even if it was updated in between.
 //!
-//! While the transaction only reads, a statement uses one snapshot. That snapshot is kept until the statement ends and
-//! is queried for the rows being locked ([`ReadSet::view`]). Once the transaction writes, each scan has its own snapshot,
-//! and a hash of each key and row that it returned is recorded.
+//! While the transaction only reads, a statement uses one snapshot. That snapshot is retained until the statement ends
+//! and is queried for the rows being locked ([`ReadSet::view`]). Once the transaction writes, each scan has its own
+//! snapshot, and a hash of each key and row that the scan returned is recorded.
 //!
 //! Invariant: a row is reported as unchanged only if it equals what the statement read, or the statement did not read
 //! it. If that is unknown, the row is reported as changed.
@@ -32,7 +32,7 @@ pub(super) struct ReadSet {
     rows: HashMap<u64, Option<u64>>,
 }
 
-/// What the statement had read for a row that it has just locked.
+/// The earlier read, if any, of a row that the statement has just locked.
 pub(super) enum PriorRead {
     /// The row's hash ([`row_hash`]), or `None` if there was no row.
     Row(Option<u64>),

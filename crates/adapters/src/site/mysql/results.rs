@@ -1,16 +1,16 @@
 //! Streams the results of pushed-down queries as Arrow batches.
 //!
-//! The server has no cursors, and a connection returns one result at a time. A result is read about [`PAGE_BYTES`] bytes
-//! ahead of its consumer and occupies the connection until it ends. If another operation waits for the connection while
-//! the consumer is idle, reading continues up to [`MAX_BUFFERED`] bytes ahead. If the consumer drops the stream, the
-//! query is cancelled on the server.
+//! The server has no cursors, and a connection returns one result at a time. A result is read about [`PAGE_BYTES`]
+//! bytes ahead of its consumer and occupies the connection until it ends. If another operation waits for the connection
+//! while the consumer is idle, reading continues up to [`MAX_BUFFERED`] bytes ahead. If the consumer drops the stream,
+//! the query is cancelled on the server.
 //!
 //! A query is one server statement, so it sees one snapshot at every isolation level. Later writes wait for it to end
 //! and are not visible in its result.
 //!
 //! Under `Serializable`, a query runs twice, with locks and in the snapshot, as scans do ([`super::scan`]). If the
-//! statement has no snapshot ([`ScanMode::SingleStatement`]), the query also fetches the complete table rows. They are recorded
-//! because the statement may lock them next.
+//! statement has no snapshot ([`ScanMode::SingleStatement`]), the query also fetches the complete table rows. They are
+//! recorded because the statement may lock them next.
 //!
 //! Invariant: an operation that waits for the connection gets it, whether or not the result is being consumed.
 
@@ -226,7 +226,8 @@ struct ResultReader {
     buffer: Arc<ReadAheadBuffer>,
     /// True if a batch has been added since the last check for room.
     offered: bool,
-    /// The number of consumed batches when the idle timeout last expired.
+    /// The number of consumed batches when the idle timeout last expired. The consumer is idle as long as that number
+    /// is unchanged.
     idle_since: Option<usize>,
 }
 

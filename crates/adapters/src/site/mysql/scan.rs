@@ -127,7 +127,8 @@ impl Plan {
         Batch::new(self.schema.clone(), &self.types)
     }
 
-    /// Chooses the columns to fetch. `all` fetches every column, which recording rows requires.
+    /// Chooses the columns to fetch. If `all_columns` is true, fetches every column, as recording rows in the read set
+    /// requires.
     fn projection(&self, all: bool) -> Projection {
         let mut fetched =
             if all { (0..self.layout.table.columns.len()).collect() } else { self.request.columns.clone() };

@@ -1,8 +1,8 @@
 //! A MySQL site: its connection pools, cached table layouts and prepared transactions.
 //!
 //! A prepared transaction stays on its connection, because the server lets no other connection finish it while that one
-//! is open. This process finishes it there. Another process, or this one after a crash, finds it in the ledger and
-//! kills the connection if necessary.
+//! is open. This process finishes it on that connection. Another process, or this one after a crash, finds it in the
+//! ledger (the table `atoll_branches`) and kills the connection if necessary.
 //!
 //! Invariant: opening a site does not connect, so a site that is down affects only the operations that need it.
 
@@ -40,11 +40,11 @@ use tokio::sync::OnceCell;
 /// How long, in seconds, a purge waits for readers before it is postponed.
 const PURGE_LOCK_TIMEOUT_SECONDS: u32 = 1;
 
-/// The size of the control pool. It serves operations that must not wait for transactions, and operations that
+/// The size of the control pool. The pool serves operations that must not wait for transactions, and operations that
 /// transactions wait for.
 const CONTROL_CONNECTIONS: usize = 2;
 
-/// The age in seconds from which a ledger row is deleted if its transaction has ended.
+/// The age in seconds after which a ledger row is deleted if its transaction has ended.
 const LEDGER_RETENTION_SECONDS: u32 = 60;
 
 /// How many times to try finishing a prepared transaction while the server closes its connection.
@@ -415,8 +415,8 @@ impl Site for MysqlSite {
         let unregister_sql = format!("DELETE FROM {} WHERE fragment = {}", self.shared.system.parts, fragment.0);
         match link.execute(&unregister_sql).await {
             Err(e) if !matches!(e.kind(), ErrorKind::UndefinedTable | ErrorKind::InvalidCatalog) => return Err(e),
-            // The database was emptied while this process was running. Recreate the system tables, because `ensure_system_tables`
-            // checks only once.
+            // The database was emptied while this process was running. Recreate the system tables, because
+            // `ensure_system_tables` checks only once.
             Err(_) if self.shared.ready.initialized() => self.shared.system.ensure(&link).await?,
             _ => {}
         }

@@ -163,8 +163,8 @@ pub(super) fn from_site_type(column: &DeclaredType) -> Option<SqlType> {
     })
 }
 
-/// Returns true if a column of type `site` holds exactly the values of type `table`. `own` is true if Atoll created the
-/// column.
+/// Returns true if a column of type `site` holds exactly the values of type `table`. `is_created_by_atoll` is false for
+/// a column of an adopted table.
 pub(super) fn is_compatible(site: &SqlType, table: &SqlType, own: bool) -> bool {
     let scale = atoll_model::UNCONSTRAINED_SCALE;
     match (site, table) {

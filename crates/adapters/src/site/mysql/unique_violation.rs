@@ -1,8 +1,8 @@
 //! Reports unique violations with the name of the constraint and the duplicate value.
 //!
-//! The server names its index and truncates the values, so the rest is looked up. An index left by a rolled-back change
-//! (see [`super::define`]) must not enforce anything. If it rejects a row, the transaction fails with a retryable error
-//! and the index is dropped.
+//! The server's error contains only the site's name for the index and a truncated value, so the constraint name and the
+//! full value are looked up. An index left by a rolled-back change (see [`super::define`]) must not enforce anything.
+//! If it rejects a row, the transaction fails with a retryable error and the index is dropped.
 
 use super::branch::BranchInner;
 use super::layout::Layout;

@@ -30,7 +30,7 @@ impl Params {
         values.into_iter().map(|(ty, value)| encode(ty, value)).collect::<Result<_>>().map(Params)
     }
 
-    /// Returns an upper bound on their wire size in bytes.
+    /// Returns an upper bound on the parameters' wire size in bytes.
     pub(super) fn size(&self) -> usize {
         let each = self.0.iter().map(|value| match value {
             Wire::Bytes(bytes) => bytes.len() + PARAMETER_OVERHEAD,
@@ -39,7 +39,7 @@ impl Params {
         each.sum::<usize>() + PARAMETER_OVERHEAD
     }
 
-    /// Converts them to the driver's parameter type.
+    /// Converts the parameters to the driver's type.
     pub(super) fn into_driver(self) -> mysql_async::Params {
         if self.0.is_empty() { mysql_async::Params::Empty } else { mysql_async::Params::Positional(self.0) }
     }

@@ -24,7 +24,7 @@ const LIMITS: ChunkLimits = ChunkLimits { rows: 500, bytes: 4 << 20 };
 /// The maximum number of parameters in a statement. The server's limit is 65,535.
 const MAX_PARAMETERS: usize = 60_000;
 
-/// The number of updates from which a delete and an insert are faster.
+/// The minimum number of updates for which one delete and one insert are faster than individual updates.
 const MIN_UPDATES_TO_REPLACE: usize = 4;
 
 /// Applies row changes to a replica.

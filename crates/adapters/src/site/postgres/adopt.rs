@@ -106,7 +106,7 @@ async fn differences(inner: &BranchInner, link: &Link, layout: &Layout) -> Resul
     Ok(all)
 }
 
-/// Compares the column at position `at` with its definition.
+/// Compares the column at `position` with its definition.
 fn column_drift(layout: &Layout, at: usize, found: &ExistingColumn) -> Option<Drift> {
     let column = &layout.table.columns[at];
     if !found.ty.as_ref().is_some_and(|ty| types::is_compatible(ty, &column.ty)) {

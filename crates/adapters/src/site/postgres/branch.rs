@@ -43,7 +43,7 @@ pub(super) enum ReadSnapshot {
     Nothing,
     /// The statement has started reading, and its snapshot is being fetched.
     Unknown,
-    /// The oldest snapshot in which the statement can have read.
+    /// The oldest snapshot in which the statement may have read.
     Since(Snapshot),
 }
 
@@ -108,7 +108,8 @@ impl BranchInner {
         Ok((link, needs_snapshot))
     }
 
-    /// Like [`BranchInner::reader`], for rows that the statement will not lock, so that the snapshot need not be recorded.
+    /// Like [`BranchInner::reader`], for rows that the statement will not lock, so that the snapshot need not be
+    /// recorded.
     pub(super) async fn untracked_reader(&self) -> Result<Arc<Link>> {
         let _guard = self.transaction_lock.lock().await;
         self.state.lock().check()?;
@@ -224,8 +225,8 @@ impl BranchInner {
         Snapshot::parse(&text).ok_or_else(invalid)
     }
 
-    /// Returns the number of savepoint rollbacks so far. Pass it to [`BranchInner::close_cursor`] for a cursor that is opened
-    /// now.
+    /// Returns the number of savepoint rollbacks so far. Pass it to [`BranchInner::close_cursor`] for a cursor that is
+    /// opened now.
     pub(super) fn savepoint_rollbacks(&self) -> u64 {
         self.state.lock().reads.savepoint_rollbacks
     }
@@ -281,7 +282,7 @@ impl BranchInner {
     }
 
     /// Ends the branch and returns its transaction for committing or preparing. Returns `None` if there is nothing to
-    /// commit. If `always` is true, a write transaction is returned even if it has not written.
+    /// commit. If `even_without_writes` is true, a write transaction is returned even if it has not written.
     async fn take_for_commit(&self, always: bool) -> Result<Option<Arc<Link>>> {
         let _guard = self.transaction_lock.lock().await;
         let mut state = self.state.lock();
@@ -328,7 +329,7 @@ pub(super) fn decode_row(layout: &Layout, row: &tokio_postgres::Row, first: usiz
     decode_columns(layout, row, first, 0..layout.table.columns.len())
 }
 
-/// Decodes the `given` table columns, which start at result column `first`. The other columns are NULL.
+/// Decodes the table columns at `positions`, which start at result column `first`. The other columns are NULL.
 pub(super) fn decode_columns(
     layout: &Layout,
     row: &tokio_postgres::Row,
@@ -454,7 +455,8 @@ impl Branch for PostgresBranch {
         let mut state = self.0.state.lock();
         let Some(returned) = state.rollback_to(savepoint) else { return };
         if returned == SavepointRollback::AtServer {
-            // A deferred insert came after the savepoint. Otherwise it would have been sent before it.
+            // Any deferred insert was issued after the savepoint, because an earlier one would have been sent before
+            // the savepoint.
             state.link.iter().for_each(|link| link.discard_deferred());
             state.reads.savepoint_rollbacks += 1;
         }

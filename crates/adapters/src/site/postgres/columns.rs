@@ -28,19 +28,19 @@ fn push(column: &mut ColumnBuilder, value: Option<&[u8]>) -> Result<()> {
         };
     }
     match column {
-        ColumnBuilder::Bool(b) => append!(b, values::boolean),
-        ColumnBuilder::Int2(b) => append!(b, |v| values::fixed(v).map(i16::from_be_bytes)),
-        ColumnBuilder::Int4(b) => append!(b, |v| values::fixed(v).map(i32::from_be_bytes)),
-        ColumnBuilder::Int8(b) => append!(b, |v| values::fixed(v).map(i64::from_be_bytes)),
-        ColumnBuilder::Float4(b) => append!(b, |v| values::fixed(v).map(f32::from_be_bytes)),
-        ColumnBuilder::Float8(b) => append!(b, |v| values::fixed(v).map(f64::from_be_bytes)),
+        ColumnBuilder::Bool(b) => append!(b, values::decode_boolean),
+        ColumnBuilder::Int2(b) => append!(b, |v| values::fixed_bytes(v).map(i16::from_be_bytes)),
+        ColumnBuilder::Int4(b) => append!(b, |v| values::fixed_bytes(v).map(i32::from_be_bytes)),
+        ColumnBuilder::Int8(b) => append!(b, |v| values::fixed_bytes(v).map(i64::from_be_bytes)),
+        ColumnBuilder::Float4(b) => append!(b, |v| values::fixed_bytes(v).map(f32::from_be_bytes)),
+        ColumnBuilder::Float8(b) => append!(b, |v| values::fixed_bytes(v).map(f64::from_be_bytes)),
         ColumnBuilder::Numeric(b, scale) => append!(b, |v| numeric::decode(v, *scale)),
         ColumnBuilder::Text(b, SqlType::Inet) => append!(b, values::decode_inet),
         ColumnBuilder::Text(b, ty) => append!(b, |v| values::decode_text(ty, v)),
-        ColumnBuilder::Uuid(b) => append!(b, |v| values::fixed(v).map(text::uuid_text)),
+        ColumnBuilder::Uuid(b) => append!(b, |v| values::fixed_bytes(v).map(text::uuid_text)),
         ColumnBuilder::Bytea(b) => append!(b, Ok::<&[u8], Error>),
-        ColumnBuilder::Date(b) => append!(b, values::date),
-        ColumnBuilder::Time(b) => append!(b, |v| values::fixed(v).map(i64::from_be_bytes)),
+        ColumnBuilder::Date(b) => append!(b, values::decode_date),
+        ColumnBuilder::Time(b) => append!(b, |v| values::fixed_bytes(v).map(i64::from_be_bytes)),
         ColumnBuilder::Instant(b) => append!(b, values::decode_timestamp),
         ColumnBuilder::Interval(b) => append!(b, |v| atoll_ports::rows::interval(&values::decode_interval(v)?)),
         ColumnBuilder::Array { item, lengths, nulls, .. } => {

@@ -82,7 +82,7 @@ struct DeferredInsert {
 
 /// The deferred insert, if there was one, after it has been sent.
 struct SentInsert<F: Future> {
-    /// The link's count of possible failures before the insert was sent.
+    /// The connection's count of possible failures before the insert was sent.
     possible_failures: usize,
     insert: Option<Pin<Box<MaybeDone<F>>>>,
 }
@@ -92,14 +92,14 @@ type PendingBegin = Shared<BoxFuture<'static, Result<()>>>;
 
 /// A connection and the transaction that is open on it.
 pub(super) struct Link {
-    /// `None` only while the link is being dropped.
+    /// The pooled connection. `None` only during drop.
     lease: Option<Lease>,
     pool: Arc<Pool>,
     /// True if the commands sent so far leave a transaction open.
     open: AtomicBool,
     /// The pending `BEGIN`, or `None` once it has succeeded.
     pending_begin: Mutex<Option<PendingBegin>>,
-    /// Any code that may send a command holds this lock for reading.
+    /// True after a rollback. Any code that may send a command holds this lock for reading.
     is_rolled_back: RwLock<bool>,
     /// The number of statements awaiting a response.
     in_flight: AtomicUsize,
@@ -183,7 +183,7 @@ impl Link {
         if *is_rolled_back {
             return;
         }
-        // If they cannot be sent, the next statement fails too.
+        // If the commands cannot be sent, the next statement fails too.
         let response = self.connection().client.simple_query_raw(commands).now_or_never().and_then(Result::ok);
         let site = self.pool.site().clone();
         let begun = |response: SimpleQueryStream| {
@@ -335,7 +335,7 @@ impl Link {
         &self.connection().client
     }
 
-    /// Waits for a response, and marks the link as abandoned if the wait is cancelled.
+    /// Waits for a response, and marks the connection as abandoned if the wait is cancelled.
     ///
     /// # Errors
     /// `SiteUnavailable` if the site stops responding, `NoActiveTransaction` if the transaction was rolled back, or the
@@ -383,15 +383,15 @@ impl Link {
         self.open.store(false, Ordering::Relaxed);
     }
 
-    /// Tracks the upcoming rollback of a transaction that holds locks. It is sent by [`Link::rollback`] or when the
-    /// link is dropped.
+    /// Tracks the upcoming rollback of a transaction that holds locks. The rollback is sent by [`Link::rollback`] or on
+    /// drop.
     pub(super) fn track_rollback(&self, rollbacks: &PendingRollbacks) {
         if self.open.load(Ordering::Relaxed) {
             *self.rollback.lock() = Some(rollbacks.begin());
         }
     }
 
-    /// Starts a rollback without waiting for it. Scans that still hold the link will fail.
+    /// Starts a rollback without waiting for it. Scans that still use the connection will fail.
     pub(super) fn rollback(&self) {
         // Hold the lock, so that the deferred insert cannot be sent after the rollback.
         let mut deferred = self.deferred_insert.lock();

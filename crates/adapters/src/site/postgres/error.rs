@@ -15,7 +15,7 @@ impl SiteName {
             Some(server) => self.server(server),
             None if is_lost(error) => self.unavailable(root_cause(error)),
             None if let Some(inner) = wrapped_error(error) => inner,
-            None => Error::internal(format!("site \"{}\": {}", self.0, root_cause(error))),
+            None => Error::internal(format!("request to site \"{}\" failed: {}", self.0, root_cause(error))),
         }
     }
 

@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// The number of consecutive writes that are not read back after which writes stop returning the row.
 const MAX_UNREAD_WRITES: u32 = 16;
 
-/// Predicts whether changed rows of a replica are read back. Counts the writes that may still return their row without
-/// a read.
+/// Predicts whether changed rows of a replica are read back. Holds the number of further writes that return their row
+/// before another read is required.
 #[derive(Default)]
 pub(super) struct ReadBackPredictor(AtomicU32);
 

@@ -35,7 +35,7 @@ pub(super) struct Layout {
     pub(super) can_defer_insert: bool,
     /// The positions of the key columns.
     pub(super) key: Vec<usize>,
-    /// The condition that the key equals the first parameters.
+    /// The SQL condition that compares the key columns with the first parameters, starting at `$1`.
     pub(super) key_condition: String,
     /// The batchers for lookups by key in this table.
     pub(super) reads: PointReaders,

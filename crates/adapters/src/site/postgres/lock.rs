@@ -52,7 +52,7 @@ pub(super) async fn lock(
     Ok(found)
 }
 
-/// The result of trying to lock one row. `version` is the row's `xmin`.
+/// The result of trying to lock one row.
 struct LockAttempt {
     locked: bool,
     row: Option<Row>,
@@ -100,8 +100,8 @@ async fn lock_chunk(
     };
     for row in &rows {
         let (n, version) = (number(row, 0)?, read_xid(row, 1)?);
-        if let Some(found) = usize::try_from(n - 1).ok().and_then(|n| found.get_mut(n)) {
-            *found = LockAttempt { locked: true, row: Some(decode_row(layout, row, 2)?), version };
+        if let Some(attempt) = usize::try_from(n - 1).ok().and_then(|n| found.get_mut(n)) {
+            *attempt = LockAttempt { locked: true, row: Some(decode_row(layout, row, 2)?), version };
         }
     }
     if wait == LockWait::SkipLocked && rows.len() < keys.len() {
@@ -109,9 +109,9 @@ async fn lock_chunk(
         let (from_clause, params) = join_with_keys(layout, keys);
         let params: Vec<_> = params.iter().map(|p| (p as _, array_param_type(p.0))).collect();
         for row in link.query(&format!("SELECT u.n {from_clause}"), &params).await? {
-            let at = usize::try_from(number(&row, 0)? - 1).ok();
-            if let Some(found) = at.and_then(|n| found.get_mut(n)).filter(|found| found.row.is_none()) {
-                found.locked = false;
+            let key_index = usize::try_from(number(&row, 0)? - 1).ok();
+            if let Some(attempt) = key_index.and_then(|n| found.get_mut(n)).filter(|attempt| attempt.row.is_none()) {
+                attempt.locked = false;
             }
         }
     }
@@ -155,11 +155,12 @@ fn read_xid(row: &tokio_postgres::Row, at: usize) -> Result<u32> {
 }
 
 /// Other transactions that are known to have ended, because this one could lock rows that they wrote. Any later
-/// snapshot includes their rows. Without this, a statement could restart indefinitely because of [`Visibility::Uncertain`].
+/// snapshot includes their rows. Without this, a statement could restart indefinitely because of
+/// [`Visibility::Uncertain`].
 #[derive(Default)]
 pub(super) struct EndedTransactions {
     earlier_statements: HashSet<u64>,
-    /// Those found by the current statement. They apply only to later statements.
+    /// The transactions that the current statement found to have ended. They apply only to later statements.
     current_statement: HashSet<u64>,
 }
 
@@ -177,7 +178,7 @@ impl EndedTransactions {
 }
 
 /// Determines for each locked row whether it has changed since the statement's snapshot.
-async fn detect_changes(inner: &BranchInner, link: &Link, found: Vec<LockAttempt>) -> Result<Vec<LockedRow>> {
+async fn detect_changes(inner: &BranchInner, link: &Link, attempts: Vec<LockAttempt>) -> Result<Vec<LockedRow>> {
     let seen =
         if inner.options.isolation == Isolation::ReadCommitted { inner.read_snapshot() } else { ReadSnapshot::Nothing };
     let newer: Vec<Option<u64>> = {
@@ -190,7 +191,7 @@ async fn detect_changes(inner: &BranchInner, link: &Link, found: Vec<LockAttempt
             },
             _ => None,
         };
-        found.iter().map(newer).collect()
+        attempts.iter().map(newer).collect()
     };
     let versions: BTreeSet<u64> = newer.iter().flatten().copied().collect();
     let not_committed = inner.record_failure(not_committed(link, &versions).await)?;
@@ -201,15 +202,16 @@ async fn detect_changes(inner: &BranchInner, link: &Link, found: Vec<LockAttempt
         (ReadSnapshot::Unknown, _) | (ReadSnapshot::Since(_), None) => true,
         (ReadSnapshot::Since(_), Some(_)) => newer.is_some_and(|version| !not_committed.contains(&version)),
     };
-    let rows = found.into_iter().zip(newer).map(|(found, newer)| {
+    let rows = attempts.into_iter().zip(newer).map(|(found, newer)| {
         let changed = found.locked && changed(&found, newer);
         LockedRow { locked: found.locked, row: found.row, changed }
     });
     Ok(rows.collect())
 }
 
-/// Returns the given transactions that have not committed. Among the writers of rows that could be locked, these are
-/// this transaction and its subtransactions, and old ids that look like future ones after wraparound.
+/// Returns those of the given transactions that have not committed. They all wrote rows that this transaction could
+/// lock, so an uncommitted one is this transaction, one of its subtransactions, or an old id that looks like a future
+/// one after wraparound.
 async fn not_committed(link: &Link, transactions: &BTreeSet<u64>) -> Result<BTreeSet<u64>> {
     if transactions.is_empty() {
         return Ok(BTreeSet::new());
@@ -277,7 +279,8 @@ async fn has_invisible_row(
         Visibility::Visible => Ok(false),
         Visibility::Invisible(_) => Ok(true),
         Visibility::Uncertain(_) => {
-            // If this transaction deleted the row, it was visible. Each subtransaction holds a lock on its own id.
+            // If this transaction deleted the row, the row was visible to it. Each subtransaction holds a lock on its
+            // own id, so `pg_locks` shows whether the deleter belongs to this transaction.
             let sql = "SELECT 1 FROM pg_locks WHERE pid = pg_backend_pid() AND transactionid::text = $1";
             let deleted_by = read_xid(&row, 1)?.to_string();
             Ok(inner.record_failure(link.query(sql, &[(&deleted_by, Type::TEXT)]).await)?.is_empty())

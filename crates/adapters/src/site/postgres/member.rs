@@ -1,7 +1,7 @@
 //! Checks whether a PostgreSQL database, or an adopted table in it, can be used in a replica group.
 //!
 //! Invariant: each check is one read-only statement that needs no privileges. `synchronous_commit` is not checked,
-//! because Atoll's sessions never default to `off` (`pool`).
+//! because Atoll overrides a default of `off` when it opens a connection (see the `pool` module).
 
 use super::connection::Link;
 use super::layout::{Layout, quote};

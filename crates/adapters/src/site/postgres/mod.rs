@@ -6,18 +6,18 @@
 //! | `pool`, `connection` | connections, and the transactions on them |
 //! | `site`, `branch` | the `Site` and `Branch` traits |
 //! | `layout`, `define`, `types` | table names, DDL and types |
-//! | `adopt`, `survey` | adoption of existing tables, and detection of schema drift |
+//! | `adopt`, `introspect` | adoption of existing tables, and detection of schema drift |
 //! | `member` | requirements for servers and tables in a replica group |
-//! | `marks` | ownership markers |
+//! | `ownership_markers` | ownership markers |
 //! | `digest` | replica digests |
 //! | `scan`, `reads`, `predicate`, `lock`, `write`, `snapshot` | reading, locking and writing |
-//! | `own` | a cache of the row that a transaction changed last |
+//! | `last_write` | a cache of the row that a transaction changed last |
 //! | `values`, `numeric`, `columns` | conversion between the wire format and values or Arrow columns |
 //! | `error` | translation of server errors |
 //!
 //! Differences from an embedded site: the server provides isolation, so `Serializable` holds only within one site.
-//! Deadlocks that span several sites end by `lock_timeout`. Under `ReadCommitted`, once a transaction has locked or
-//! written at the site, each scan has its own snapshot instead of each statement.
+//! Deadlocks that span several sites are broken by `lock_timeout`. Under `ReadCommitted`, once a transaction has locked
+//! or written at the site, each scan takes its own snapshot instead of sharing the statement's.
 
 mod adopt;
 mod branch;

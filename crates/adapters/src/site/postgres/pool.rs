@@ -30,7 +30,8 @@ pub(super) struct Connector {
 
 impl Connector {
     /// Applies the session settings that correctness depends on, overriding the server's and the URL's, and returns the
-    /// backend's process id. They are not sent as startup options, because connection poolers drop or reject those.
+    /// backend's process id. The settings are not sent as startup options, because connection poolers drop or reject
+    /// those.
     async fn configure_session(&self, client: &Client) -> Result<u64> {
         // Cursors are read to their end, so plan for all rows. Every `synchronous_commit` value but `off` waits for the
         // local flush. It is set even if unchanged, so that a configuration reload cannot turn it off.

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a result never stays partially read on the connection, where one slow consumer would block every other
 //! statement of the transaction. Large scans therefore use a cursor. A separate task reads each page completely and
-//! prefetches the next one while the current one is consumed. A scan holds at most two pages of about [`PAGE_BYTES`] bytes
-//! in memory.
+//! prefetches the next one while the current one is consumed. A scan holds at most two pages of about [`PAGE_BYTES`]
+//! bytes in memory.
 
 use super::adopt;
 use super::branch::{BranchInner, decode_row};

@@ -33,7 +33,7 @@ use tokio_postgres::types::Type;
 /// How long, in milliseconds, a purge waits for readers before it is postponed.
 const PURGE_LOCK_MS: u32 = 500;
 
-/// The size of the control pool. It serves operations that must not wait for transactions, and operations that
+/// The size of the control pool. The pool serves operations that must not wait for transactions, and operations that
 /// transactions wait for.
 const CONTROL_CONNECTIONS: usize = 2;
 

@@ -3,8 +3,8 @@
 //! Subtransactions have their own ids, which the server omits from a snapshot's list. An unlisted id between `xmin` and
 //! `xmax` therefore belongs either to a finished transaction or to a subtransaction of a running one.
 //!
-//! Invariant: a [`Visibility::Visible`] version was committed before the snapshot was taken, and a [`Visibility::Invisible`] version was
-//! not.
+//! Invariant: a [`Visibility::Visible`] version was committed before the snapshot was taken, and a
+//! [`Visibility::Invisible`] version was not.
 
 /// A snapshot. Transactions below `xmin` have ended, those from `xmax` on have not started, and the listed ones are in
 /// progress.

@@ -36,8 +36,8 @@ where
     type Error = InvalidDnsNameError;
 
     fn make_tls_connect(&mut self, domain: &str) -> Result<Handshake, InvalidDnsNameError> {
-        // The placeholder is never verified. The driver does not use TLS for a server without a host name, such as a
-        // socket or a bare address.
+        // The driver does not use TLS for a server without a host name, such as a socket or a bare address, so the
+        // placeholder name is never verified.
         let name = if domain.is_empty() { "localhost" } else { domain };
         Ok(Handshake { connector: TlsConnector::from(self.0.clone()), name: ServerName::try_from(name.to_owned())? })
     }

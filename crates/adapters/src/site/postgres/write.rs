@@ -27,7 +27,7 @@ const LIMITS: ChunkLimits = ChunkLimits { rows: 2000, bytes: 4 << 20 };
 /// The maximum size in bytes of a row whose insert may be deferred.
 const MAX_DEFERRED_ROW_BYTES: usize = 8 << 10;
 
-/// The number of new rows from which COPY is faster than INSERT.
+/// The minimum number of new rows for which COPY is faster than INSERT.
 const MIN_COPY_ROWS: usize = 200;
 
 /// The target size of a COPY data message in bytes.

@@ -139,9 +139,9 @@ impl Branch for RemoteBranch {
         let mut tables = vec![];
         let query = query.map_replicas(|replica| {
             let table = self.numbered_definition(&replica);
-            let at = table.replica_ref(&replica, &self.node.peer);
+            let replica_ref = table.replica_ref(&replica, &self.node.peer);
             tables.push(table);
-            Ok::<_, Error>(at)
+            Ok::<_, Error>(replica_ref)
         })?;
         let number = self.stream.enqueue_request(Request::Query(Box::new(query)))?;
         Ok(Scan::new(self.stream.clone(), number, tables).stream())
@@ -208,7 +208,7 @@ impl Branch for RemoteBranch {
         self.call_for_replica(at, Request::Clear).await
     }
 
-    /// Node metadata is stored on the coordinator.
+    /// Returns `None`, because node metadata is stored on the coordinator.
     fn meta(&self) -> Option<&dyn Meta> {
         None
     }
@@ -235,7 +235,7 @@ impl Branch for RemoteBranch {
         let mut state = self.state.lock();
         state.first_after_rollback = self.stream.send_command(&Command::RollbackTo(savepoint));
         // An unknown savepoint was created by another branch.
-        let wrote = usize::try_from(savepoint).ok().and_then(|at| state.savepoints.get(at).copied());
+        let wrote = usize::try_from(savepoint).ok().and_then(|index| state.savepoints.get(index).copied());
         state.standing.writes = wrote.unwrap_or(state.standing.writes);
     }
 
@@ -276,7 +276,8 @@ impl Branch for RemoteBranch {
             return Ok(());
         }
         let prepared = self.end(Request::Prepare(Cow::Borrowed(name))).await;
-        // Whatever broke the stream, the branch may be prepared. Only `SiteUnavailable` conveys that to the caller.
+        // The branch may be prepared, regardless of why the stream broke. Only `SiteUnavailable` conveys that to the
+        // caller.
         prepared.unwrap_or_else(|lost| Err(Error::new(ErrorKind::SiteUnavailable, lost.message().to_owned())))
     }
 

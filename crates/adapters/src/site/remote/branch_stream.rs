@@ -159,7 +159,7 @@ impl BranchStream {
     pub(super) fn release_request(&self, number: u64, is_complete: bool) {
         let state = &mut *self.state.lock();
         state.responses.remove(&number);
-        // The reported blockers would not be updated until a caller waits again.
+        // Clear the reported blockers, because they would not be updated until a caller waits again.
         state.blocked.clear();
         if is_complete || matches!(state.stream_state, StreamState::Closed(_)) {
             return;

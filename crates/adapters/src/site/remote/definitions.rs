@@ -64,7 +64,8 @@ impl NumberedDefinition {
         let told = self.is_sent.load(Ordering::Relaxed);
         let definition = match told {
             true => Definition::None,
-            // A group's members may be external databases, which need the adopted tables and the fragment bounds.
+            // The members of a replica group may be external databases, which need the names of adopted tables and the
+            // fragment bounds.
             false if node.is_for_groups() => Definition::Stored(Box::new((*self.table).clone())),
             false => Definition::new(&self.table, node.protocol_version()),
         };
@@ -79,7 +80,8 @@ impl NumberedDefinition {
     }
 }
 
-/// The error message for an unknown table number. Clients on other nodes compare it, so it must not change.
+/// The error message for an unknown table number, which usually means that the node has restarted. Clients on other
+/// nodes compare it, so it must not change.
 const UNKNOWN_DEFINITION_MESSAGE: &str = "the node was started anew";
 
 /// Returns true if a request had no effect and must be repeated with the table's definition.

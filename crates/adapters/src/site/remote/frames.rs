@@ -52,21 +52,22 @@ impl Outbox {
 
     /// Appends the frames of another outbox.
     pub(super) fn append(&mut self, mut other: Outbox) {
-        self.cut();
-        other.cut();
+        self.split_into_messages();
+        other.split_into_messages();
         self.cut.append(&mut other.cut);
     }
 
-    /// Returns the next message. It stays queued until [`Outbox::mark_sent`] is called, so sending can safely be cancelled.
+    /// Returns the next message. It stays queued until [`Outbox::mark_sent`] is called, so sending can safely be
+    /// cancelled.
     pub(super) fn message(&mut self) -> Option<Bytes> {
         if self.cut.is_empty() {
-            self.cut();
+            self.split_into_messages();
         }
         self.cut.front().cloned()
     }
 
     /// Splits the buffered frames into messages.
-    fn cut(&mut self) {
+    fn split_into_messages(&mut self) {
         let mut all = Bytes::from(std::mem::take(&mut self.written));
         while all.len() > MESSAGE_BYTES {
             self.cut.push_back(all.split_to(MESSAGE_BYTES));

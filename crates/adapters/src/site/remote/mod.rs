@@ -5,8 +5,8 @@
 //! | `wire`, `frames` | the protocol between nodes, and its framing |
 //! | `definitions` | numbering of table definitions, on the client and the server |
 //! | `peer` | the connection to a node, and failure detection |
-//! | `runs` | the node incarnations whose requests are rejected |
-//! | `line`, `branch`, `scan` | the client side of a branch's RPC stream |
+//! | `incarnations` | the node incarnations whose requests are rejected |
+//! | `branch_stream`, `branch`, `scan` | the client side of a branch's RPC stream |
 //! | `server` | the server side |
 //!
 //! A read by key, a lock, a write and a commit each take one round trip. Beginning a branch, savepoints and rollbacks
@@ -66,12 +66,13 @@ const SHARED_STREAM_LIFETIME: Duration = Duration::from_secs(10);
 /// The interval between attempts to query the outcome of a commit.
 const OUTCOME_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The identity under which another node's sites are used.
+/// The identity that a node presents when it uses another node's sites.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Caller {
     /// The coordinator's epoch.
     pub epoch: u64,
-    /// The caller's incarnation number. Its requests are [rejected](SiteServer::fence_incarnations) once that incarnation has ended.
+    /// The caller's incarnation number. Its requests are [rejected](SiteServer::fence_incarnations) once that
+    /// incarnation has ended.
     pub incarnation: u32,
 }
 
@@ -115,10 +116,11 @@ struct PointRead {
 }
 
 impl RemoteNode {
-    /// Creates a client for the node whose address `address` returns.
+    /// Creates a client for a node. `address` returns the node's current address, and `has_left` returns true if the
+    /// node is expected to be unreachable.
     ///
-    /// The node is sent the caller's epoch and the ended incarnations in `runs`, immediately and on every change. It is
-    /// probed for as long as the client exists. `has_left` returns true if the node is expected to be unreachable.
+    /// The client sends the node the caller's epoch and the ended `incarnations`, immediately and on every change. It
+    /// probes the node for as long as the client exists.
     ///
     /// # Panics
     /// Panics if called outside a Tokio runtime.
@@ -202,10 +204,11 @@ impl RemoteNode {
     }
 
     async fn read(&self, reads: Vec<PointRead>) -> Vec<Result<Option<Row>>> {
-        let wanted = |PointRead { at, table, key, columns }| (table, RowRequest { at, key: Cow::Owned(key), columns });
-        let (tables, wanted): (Vec<Arc<NumberedDefinition>>, Vec<RowRequest<'_>>) =
-            reads.into_iter().map(wanted).unzip();
-        let mut rows = match self.call::<Vec<Result<Option<Row>>>>(SiteRequest::Read(wanted)).await {
+        let to_request =
+            |PointRead { at, table, key, columns }| (table, RowRequest { at, key: Cow::Owned(key), columns });
+        let (tables, requests): (Vec<Arc<NumberedDefinition>>, Vec<RowRequest<'_>>) =
+            reads.into_iter().map(to_request).unzip();
+        let mut rows = match self.call::<Vec<Result<Option<Row>>>>(SiteRequest::Read(requests)).await {
             Ok(rows) => rows,
             Err(error) => vec![Err(error); tables.len()],
         };
@@ -258,7 +261,8 @@ impl Site for RemoteSite {
         let stream = BranchStream::new(self.node.peer.clone(), self.id, options)?;
         let branch = RemoteBranch::new(self.node.clone(), stream, &options);
         if options.isolation == Isolation::Serializable && !options.read_only {
-            // The response reports whether the node protects the branch's reads. The batches of a scan do not.
+            // Take the snapshot now, because that response reports whether the branch holds locks for its reads. The
+            // batches of a scan do not report this.
             branch.take_snapshot().await?;
         }
         Ok(Arc::new(branch))
@@ -296,7 +300,7 @@ impl Site for RemoteSite {
                 }
             });
         });
-        // Later writes are not known here, so the modification count must differ on every call.
+        // Later writes on the node are not visible to this client, so the modification count must differ on every call.
         FragmentStatistics { modifications: self.node.peer.clock.now().0, ..known }
     }
 

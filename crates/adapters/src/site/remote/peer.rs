@@ -1,8 +1,8 @@
 //! The connection to another node, and detection of its failure.
 //!
-//! Invariant: no request waits for a node that is known to be down. Calls fail immediately with the recorded error
-//! until a background task reaches the node again. That task also probes the node periodically and closes its streams
-//! if it does not respond. This bounds the wait for a hung node without a timeout on each call.
+//! Invariant: no request waits for a node that is marked as down. Calls fail immediately with the recorded error until
+//! a background task reaches the node again. That task also probes the node periodically, and closes the node's streams
+//! if a probe gets no response. This bounds the wait for a hung node without a timeout on each call.
 
 use super::branch_stream::BranchStream;
 use super::definitions::DefinitionNumbers;
@@ -24,7 +24,8 @@ use tokio::time::Instant;
 /// The probe interval while a node is down.
 const DOWN_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The timeout of a probe. A partitioned node never responds, and transactions that wait for it block others.
+/// The timeout of a probe. A partitioned node never responds, and transactions that wait for it block other
+/// transactions.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The timing of requests that monitor a node.
@@ -45,10 +46,10 @@ impl Default for ProbeTiming {
 /// Returns the node's current address, if it is known.
 pub(super) type AddressFn = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
-/// Returns true if the node's absence is expected, because either it or this node has left the cluster.
+/// Returns true if the peer is expected to be unreachable, because either the peer or this node has left the cluster.
 pub(super) type PeerLeftFn = Box<dyn Fn() -> bool + Send + Sync>;
 
-/// The state of another node that all streams to it share.
+/// The state of another node, shared by all streams to that node.
 pub(super) struct Peer {
     transport: Arc<dyn Transport>,
     /// The service that handles the requests on that node.
@@ -58,7 +59,7 @@ pub(super) struct Peer {
     /// The identity sent with every request.
     pub(super) sender: SenderHeader,
     pub(super) timing: ProbeTiming,
-    /// The known node incarnations, which each probe sends to the peer.
+    /// The current set of live and ended node incarnations, which each probe sends to the peer.
     incarnations: watch::Receiver<Incarnations>,
     pub(super) numbers: DefinitionNumbers,
     pub(super) clock: Clock,
@@ -70,11 +71,11 @@ pub(super) struct Peer {
     /// The round-trip time of the last probe in microseconds, or 0 if there was none.
     round_trip: AtomicU64,
     is_down: AtomicBool,
-    /// The error, while the node is down.
+    /// The error to return while the node is down.
     down: Mutex<Option<Error>>,
     /// Signalled to request an immediate probe.
     probe_requested: Arc<Notify>,
-    /// The streams that may be open. Dropped ones are removed when the vector is full.
+    /// The streams that may be open. Dropped streams are removed when the vector is full.
     streams: Mutex<Vec<Weak<BranchStream>>>,
 }
 
@@ -126,10 +127,10 @@ impl Peer {
         self.is_down.load(Ordering::Relaxed)
     }
 
-    /// Checks that the node is not known to be down.
+    /// Checks that the node is not marked as down.
     ///
     /// # Errors
-    /// The error with which it was marked as down.
+    /// The error with which the node was marked as down.
     pub(super) fn check(&self) -> Result<()> {
         if !self.is_down() {
             return Ok(());
@@ -196,7 +197,7 @@ impl Peer {
         (self.address)().ok_or_else(|| self.unavailable("its address is unknown"))
     }
 
-    /// Marks the node as down.
+    /// Marks the node as down and returns `error`.
     fn mark_down(&self, error: Error) -> Error {
         let mut down = self.down.lock();
         if down.is_none() {
@@ -226,7 +227,7 @@ impl Peer {
         self.round_trip.store(micros.max(1), Ordering::Relaxed);
         let mut response = &response[..];
         let process_id = wire::read(&mut response)?;
-        // Nodes with the first protocol version do not send a version.
+        // Nodes with the oldest supported protocol version do not send a version.
         self.set_protocol_version(if response.is_empty() { wire::MIN_VERSION } else { wire::read(&mut response)? });
         self.record_process_id(process_id);
         Ok(())

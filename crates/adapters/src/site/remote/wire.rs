@@ -1,10 +1,10 @@
 //! The protocol for accessing another node's sites.
 //!
-//! An RPC stream carries one branch of a transaction. The client's first frame is an [`StreamHeader`], and all others are
-//! [`Command`]s, which the server starts in order. Each request has a number. Responses are sent as they become ready,
-//! and consist of that number (`u64`), the branch's [`BranchStatus`], and the result type that the request documents. An
-//! unsolicited message from the server has the number 0 and is a [`Notification`]. Everything is encoded with `postcard`, so
-//! the order of enum variants is part of the format.
+//! An RPC stream carries one branch of a transaction. The client's first frame is a [`StreamHeader`], and all others
+//! are [`Command`]s, which the server starts in order. Each request has a number. Responses are sent as they become
+//! ready, and consist of that number (`u64`), the branch's [`BranchStatus`], and the result type that the request
+//! documents. An unsolicited message from the server has the number 0 and is a [`Notification`]. Everything is encoded
+//! with `postcard`, so the order of enum variants is part of the format.
 //!
 //! Nodes of different versions must interoperate during a rolling upgrade. The types here, and those that they contain,
 //! must therefore never change. Add new variants at the end of an enum, or new data after the end of a message, where
@@ -32,7 +32,7 @@ pub(super) const WINDOW: u32 = 4;
 /// The request number of unsolicited messages from the server.
 pub(super) const NOTIFICATION_NUMBER: u64 = 0;
 
-/// The header that precedes every probe and stream, so that any version can read it.
+/// The header that precedes every probe and stream. It comes first, so that a node of any version can read it.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct SenderHeader {
     /// The oldest protocol version that can read the start of the message.
@@ -60,7 +60,7 @@ impl SenderHeader {
     }
 }
 
-/// The site id of a shared stream, which has no branch.
+/// The site id of a shared stream, which has no branch and carries only site requests.
 pub(super) const NO_BRANCH: SiteId = SiteId(0);
 
 /// The start of a stream, after its [`SenderHeader`].
@@ -187,9 +187,10 @@ pub(super) struct ReplicaRef {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) enum Definition {
     None,
-    /// For nodes of version 2, which can read only the fields that [`Table`] had in that version.
+    /// The positional encoding for nodes of protocol version 2, which can read only the fields that [`Table`] had in
+    /// that version.
     Early(#[serde(with = "early")] Box<Table>),
-    /// In the catalog's storage format, which tolerates added and missing fields.
+    /// The catalog's JSON storage format, which tolerates added and missing fields.
     Stored(#[serde(with = "stored")] Box<Table>),
 }
 

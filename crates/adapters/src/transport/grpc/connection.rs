@@ -1,8 +1,8 @@
 //! Opens connections to other nodes.
 //!
 //! Invariant: a connection is returned only after the peer has sent its first bytes, which proves that it is alive and
-//! has accepted this node. The kernel accepts connections even for a hung process, and with TLS 1.3 a client learns
-//! only after the handshake that its certificate was rejected.
+//! has accepted this node. The kernel accepts connections even for a hung process, and with TLS 1.3 a client receives
+//! the rejection of its certificate only after the handshake.
 
 use super::tls::explain_tls_error;
 use super::{CONNECTION_WINDOW, Options, STREAM_WINDOW};
@@ -31,7 +31,7 @@ pub(super) struct Connection {
 /// Connects to the node at an address.
 ///
 /// # Errors
-/// `Absent` if the connection is refused, and `Unreached` otherwise.
+/// `ConnectionRefused` if the connection is refused, and `Unreachable` otherwise.
 pub(super) async fn connect(address: &str, options: &Options) -> Result<Connection, RpcError> {
     let authority = Authority::try_from(address).map_err(|error| RpcError::unreachable(address, error))?;
     let connecting = async {
@@ -75,7 +75,8 @@ async fn dial(address: &str, sockets: &dyn Sockets) -> Result<Box<dyn sockets::C
         match sockets.connect(host).await {
             Ok(stream) => return Ok(stream),
             Err(error) if error.kind() == Io::ConnectionRefused => {
-                // Keep an earlier error, which is less conclusive than a refusal.
+                // Report a refusal only if no address failed in another way, because a refusal implies that the node is
+                // not running.
                 failure.get_or_insert_with(|| {
                     RpcError::ConnectionRefused(Error::new(
                         ErrorKind::SiteUnavailable,

@@ -91,7 +91,7 @@ impl<A: fmt::Display> fmt::Display for Identity<A> {
     }
 }
 
-/// This node's identity and its encoded header. The cluster id is set later than the rest.
+/// This node's identity and its encoded header. The cluster ID is set later than the other fields.
 pub(super) struct LocalIdentity(RwLock<(Identity, HeaderValue)>);
 
 impl LocalIdentity {

@@ -3,10 +3,10 @@
 //!
 //! A request is a unary call to `/atoll.<service>/ask`, and a stream is a bidirectional call to
 //! `/atoll.<service>/converse`. Each guarantee beyond HTTP/2 has a module: `envelope` for checksums and errors,
-//! `identity` for authorization, `conversation` for ending streams, and `tls` for authentication.
+//! `identity` for authorization, `streaming` for ending streams, and `tls` for authentication.
 //!
-//! Invariant: a failure never claims more certainty about delivery than is known. Only a request that was certainly not
-//! sent is `Unreached` and is retried automatically. Any later failure is `Lost`.
+//! Invariant: only a request that was certainly not sent fails with `RpcError::Unreachable` or is retried
+//! automatically. Any later failure is `RpcError::NoResponse`.
 //!
 //! A unary call opens an HTTP/2 stream. On one busy machine its round trip took 100 µs, compared with 35 µs on an open
 //! stream and 12 µs over bare TCP. Frequent requests, such as statements, should therefore use a stream.
@@ -48,23 +48,23 @@ const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 const MAX_CALLS: u32 = CONNECTION_WINDOW / STREAM_WINDOW;
 
 /// The maximum number of calls that are cancelled before the server has accepted them. Nodes cancel many calls whenever
-/// a peer is briefly slow, which hyper by default treats as an attack and answers by closing the connection. Peers are
-/// trusted cluster members, so this limit is effectively disabled, as is the one on frames for cancelled calls.
+/// a peer is briefly slow. By default, hyper treats that as an attack and closes the connection. Peers are trusted
+/// cluster members, so this limit is effectively disabled, as is the one on frames for cancelled calls.
 const MAX_PENDING_RESETS: usize = MAX_CALLS as usize;
 
 /// The configuration of a node's transport.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The node's id, which is unique in the cluster.
+    /// The node's ID, which is unique in the cluster.
     pub node: NodeId,
-    /// The address at which other nodes reach it (`host:port`).
+    /// The address at which other nodes reach this node (`host:port`).
     pub address: String,
-    /// The protocol versions that it supports: [`Versions::CURRENT`] or a subrange.
+    /// The supported protocol versions: [`Versions::CURRENT`] or a subrange.
     pub versions: Versions,
     /// The network to use.
     pub sockets: Arc<dyn Sockets>,
-    /// The runtime on which it listens, or `None` for the one that calls [`listen`]. A dedicated event loop saves most
-    /// requests a handoff between threads.
+    /// The runtime on which the server listens, or `None` for the one that calls [`listen`]. A dedicated event loop
+    /// saves most requests a handoff between threads.
     pub event_loop: Option<Handle>,
     /// Whether to compress outgoing messages. All nodes with protocol version 2 or later can decompress them.
     pub compresses: bool,

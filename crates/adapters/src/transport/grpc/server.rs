@@ -84,7 +84,7 @@ impl GrpcServer {
         self.dispatcher.identity.set_cluster(cluster);
     }
 
-    /// Returns a function that does what [`GrpcServer::set_cluster`] does.
+    /// Returns a closure that is equivalent to [`GrpcServer::set_cluster`].
     pub fn cluster_setter(&self) -> impl Fn(ClusterId) + Send + Sync + use<> {
         let dispatcher = self.dispatcher.clone();
         move |cluster| dispatcher.identity.set_cluster(cluster)
@@ -113,7 +113,7 @@ impl Drop for GrpcServer {
 
 impl fmt::Debug for GrpcServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Listening").field("address", &self.address).finish_non_exhaustive()
+        f.debug_struct("GrpcServer").field("address", &self.address).finish_non_exhaustive()
     }
 }
 

@@ -1,9 +1,9 @@
 //! The server side: dispatches the requests of a connection to the node's handlers.
 //!
 //! Site handlers run on the thread that received the request, because most of their work takes less time than a handoff
-//! to another thread. All other handlers run on the workers.
+//! to another thread. All other handlers run on the worker runtime.
 //!
-//! Invariant: a handler is never cancelled. It runs to completion even if the client gives up or is disconnected.
+//! Invariant: a handler is never cancelled. It runs to completion even if the client times out or is disconnected.
 
 use super::call::{CallKind, decode_request, response};
 use super::disconnect::ConnectionPeer;

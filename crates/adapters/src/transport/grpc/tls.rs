@@ -1,4 +1,4 @@
-//! Authenticates nodes by mutual TLS, with certificates from the cluster's own authority.
+//! Authenticates nodes by mutual TLS, with certificates from the cluster's own certificate authority (CA).
 //!
 //! Invariant: with TLS, a node can act only as the node that its certificate names. Certificates are verified on every
 //! new connection. Session resumption is disabled, because it would extend the life of an old certificate.
@@ -20,7 +20,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 const REISSUE_HINT: &str = "Issue a new certificate for the node with `atoll cert`.";
 
-/// A node's certificate, and the authority that must have signed those of its peers.
+/// A node's certificate, and the CA that must have signed its peers' certificates.
 #[derive(Clone)]
 pub struct PeerTls {
     certificate: CertificateDer<'static>,
@@ -29,8 +29,7 @@ pub struct PeerTls {
 }
 
 impl PeerTls {
-    /// Builds the configuration from the authority's certificate, the node's certificate and its key, all in PEM
-    /// format.
+    /// Builds the configuration from the CA certificate, the node's certificate and its key, all in PEM format.
     ///
     /// # Errors
     /// `ConfigurationFile` if one of them cannot be parsed, they do not match, or the certificate is not currently

@@ -13,7 +13,8 @@ use crate::rng::Rng;
 use condition::{aggregate, body, condition, operand, scalar};
 use scope::{Scope, alias, from};
 
-/// Few enough values that rows match, and spread widely enough to fall into several fragments.
+/// The column values. There are few, so that rows match, and they are spread out, so that rows fall into several
+/// fragments.
 const VALUES: [i64; 5] = [0, 1, 2, 8, 15];
 
 fn value(rng: &mut Rng) -> String {
@@ -86,7 +87,7 @@ fn same_condition(rng: &mut Rng, schema: &Schema) -> [Statement; 4] {
     ]
 }
 
-/// Generates UPDATE … FROM or DELETE … USING. A row's new value does not depend on which other row it joins.
+/// Generates UPDATE … FROM or DELETE … USING. A row's new value does not depend on which row it is joined with.
 fn joined_write(rng: &mut Rng, schema: &Schema) -> Statement {
     let (table, scope) = target(rng, schema);
     let name = scope.tables[0].0.clone();

@@ -48,7 +48,7 @@ impl Scope {
         self.column_in(rng, self)
     }
 
-    /// Chooses a column and names it so that it is unambiguous in the larger scope `seen`.
+    /// Chooses a column and names it so that it is unambiguous in `full_scope`, which includes this scope.
     fn column_in(&self, rng: &mut Rng, seen: &Scope) -> String {
         if rng.chance(50)
             && let Some(column) = self.unique_in(rng, seen)

@@ -72,7 +72,7 @@ fn init_creates_one_cluster_once_all_nodes_respond() -> TestResult {
     assert!(refused.contains(&host_name(&cluster, 3)), "{refused}");
     assert_eq!(cluster.node(2).log_output().matches(NO_CLUSTER).count(), 1);
 
-    // The future founder is restarted while two commands wait.
+    // Node 1, which will found the cluster, is restarted while two `atoll init` commands wait.
     cluster.kill(1);
     let (first, second) = (start_init(&join, "60s")?, start_init(&join, "60s")?);
     cluster.launch(3)?;

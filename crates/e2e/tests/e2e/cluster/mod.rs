@@ -30,7 +30,7 @@ fn run_teller(teller: &mut Teller, cluster: &Cluster, stop: &AtomicBool) -> Resu
     Ok(())
 }
 
-/// Runs `clients` threads for the duration `time`. Each thread receives its zero-based index and a stop flag.
+/// Runs `clients` threads for `duration`. Each thread receives its zero-based index and a stop flag.
 fn run_concurrently<T: Send>(
     clients: usize,
     time: Duration,
@@ -270,7 +270,7 @@ fn foreign_keys_hold_across_nodes() -> TestResult {
     Ok(())
 }
 
-/// Covers statements that find their rows on one replica but lock them on another replica first.
+/// Covers statements that read their rows from one replica, but must first lock them on a different replica.
 #[test]
 fn no_lost_updates_across_replicas() -> TestResult {
     let cluster = Cluster::start(3);
@@ -360,7 +360,7 @@ fn minority_node_serves_data_that_only_it_stores() -> TestResult {
     client.query("INSERT INTO t SELECT g, 0 FROM generate_series(1, 300) g")?;
     client.query("CREATE TABLE copied (id int PRIMARY KEY) WITH (fragments = 1, replicas = 3, replication = 'all', on_replica_down = 'catch_up')")?;
     client.query("INSERT INTO copied VALUES (1)")?;
-    // Right after a catalog change, a node cannot yet be sure that it would be notified of the next one.
+    // Minority mode requires the shared catalog lock, which a node does not hold immediately after a catalog change.
     std::thread::sleep(Duration::from_secs(3));
     [2, 3].into_iter().for_each(|id| cluster.kill(id));
     cluster.eventually("the node enters minority mode", |client| {

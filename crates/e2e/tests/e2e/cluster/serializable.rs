@@ -53,7 +53,7 @@ fn prevents_write_skew_across_nodes_and_groups() -> TestResult {
         admin.query(&format!("CREATE TABLE {table} (id int PRIMARY KEY, n int) WITH ({placement})"))?;
         admin.query(&format!("INSERT INTO {table} VALUES (1, 0)"))?;
     }
-    // From each node, a different combination of the branches is local.
+    // The node pairs differ in which branches are local to the client's node.
     for [first, second] in [[1, 1], [2, 3], [3, 2]] {
         let mut clients = [cluster.node(first).connect()?, cluster.node(second).connect()?];
         for tables in [["on_two", "on_three"], ["on_two", "on_group"]] {

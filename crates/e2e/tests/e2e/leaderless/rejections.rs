@@ -4,8 +4,8 @@ use super::{NO_ROWS, Standalone, THREE_REPLICAS};
 use atoll_e2e::server::PostgreSql;
 use atoll_e2e::sql_helpers::expect_sql_error;
 
-/// Runs each statement and returns one line for each that does not fail with SQLSTATE `expected` and its keyword in the
-/// message. A "not supported" error must also have a DETAIL or HINT.
+/// Runs each statement, and returns one line for each that does not fail with SQLSTATE `expected` and with the paired
+/// keyword in the error text. A "not supported" error must also have a DETAIL or HINT.
 fn check_rejections(server: &mut Standalone, expected: &str, statements: &[(String, &str)]) -> Vec<String> {
     let mut check = |(sql, word): &(String, &str)| {
         let outcome = server.client.query(sql);

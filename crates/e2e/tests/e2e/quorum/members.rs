@@ -258,7 +258,8 @@ fn lock_lost(fixture: &mut GroupFixture) {
             &fixture.host.either(format!("KILL {}", found[0]), format!("SELECT pg_terminate_backend({})", found[0])),
         );
     });
-    // The first transaction's row image predates the second transaction's commit.
+    // The first transaction lost its lock, so its row image predates the second transaction's commit and must not be
+    // committed.
     let (sqlstate, message) = expect_sql_error(&mut first, "COMMIT");
     assert!(["40001", "08006"].contains(&sqlstate.as_str()), "{sqlstate}: {message}");
     assert_eq!(fixture.rows("SELECT n FROM t WHERE id = 1"), ["10"]);

@@ -104,7 +104,7 @@ impl<'a> GroupFixture<'a> {
         self.run(&format!("CREATE SITE {name} ENGINE quorum OPTIONS ({options}, patience '5s')"));
     }
 
-    /// Creates the group `g` from the first three sites. `m1` leads first and `m3` is its successor.
+    /// Creates the group `g` from the first three sites. `m1` is the first leader, and `m3` is elected if `m1` fails.
     fn create_group_of_three(&mut self) {
         self.create_group("g", "members 'm1, m2, m3', election 'bully'");
     }

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 const CASES: &[Case] = &[
     ("a restored member does not make the group available", restored_member),
     ("a loss is accepted", accepted_loss),
-    ("a member with lost commits stops the group", conflict),
+    ("a member with commits that the group lacks stops the group", conflict),
     ("only the data directory is restored", restored_directory),
     ("a member that differs is rebuilt on request", rebuilt_on_request),
 ];
@@ -86,7 +86,8 @@ fn copy_directory(from: &Path, to: &Path) {
     assert!(status.is_ok_and(|status| status.success()));
 }
 
-/// Commits the row 2 and the table `later` on `m1` and `m2`. Then `m1` goes down, and `m2` is restored without them.
+/// Commits row 2 and the table `later` on `m1` and `m2`. Then `m1` goes down, and `m2` is restored from a backup that
+/// lacks both.
 fn lose_a_commit(fixture: &mut GroupFixture) {
     fixture.create_table_with_one_row();
     fixture.stop();

@@ -77,7 +77,7 @@ fn transient_failures_are_retried() -> TestResult {
         round_trip(&atoll, length)?;
         assert_eq!(mock.state().fault, None);
     }
-    // The object of a duplicate blob is deleted again.
+    // The object uploaded for a duplicate blob is deleted.
     mock.state().fault = Some(Fault::Unavailable("DELETE"));
     let id = upload(&atoll, b"twice")?;
     assert_eq!(upload(&atoll, b"twice")?, id);

@@ -16,7 +16,8 @@ const ROWS: i64 = 150;
 
 pub const CLIENTS: i64 = 3;
 
-/// Returns `sql` for a table and for its twin, with `$` replaced by nothing and by `_twin`, respectively.
+/// Returns two versions of `sql`. In the first, `$` is removed, which names the table. In the second, `$` becomes
+/// `_twin`, which names its twin.
 fn both(sql: &str) -> [String; 2] {
     [sql.replace('$', ""), sql.replace('$', "_twin")]
 }

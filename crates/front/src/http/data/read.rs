@@ -54,8 +54,8 @@ struct Page {
 struct Paging {
     /// The maximum number of rows in the page. Defaults to 1000 and cannot exceed 10,000.
     limit: Option<usize>,
-    /// The key after which the page starts, as given in `next`. Repeat for each key column that the request does not
-    /// fix.
+    /// The key after which the page starts, as given in `next`. Repeat it for each primary key column whose value the
+    /// request does not specify.
     #[param(required = false)]
     after: Vec<String>,
 }

@@ -12,7 +12,7 @@ pub(super) struct Statement<'a> {
     pub(super) table: &'a Table,
     /// The primary key columns.
     pub(super) key: Vec<&'a Column>,
-    /// The values of the leading key columns that the request fixes.
+    /// The values of the leading key columns that the request specifies.
     pub(super) fixed: Vec<String>,
     conditions: Vec<String>,
     pub(super) params: Vec<RawParam>,
@@ -53,7 +53,7 @@ impl<'a> Statement<'a> {
         self.conditions.push(format!("{} {operator} {value}", quoted(&column.name)));
     }
 
-    /// Restricts the statement to rows after a key. `values` holds the key columns that are not fixed.
+    /// Restricts the statement to rows after a key. `values` holds the key columns that follow the prefix in `fixed`.
     pub(super) fn start_after(&mut self, values: Vec<String>) {
         let names: Vec<String> = self.key[self.fixed.len()..].iter().map(|column| quoted(&column.name)).collect();
         let values: Vec<String> =

@@ -337,7 +337,7 @@ impl Session for FakeSession {
                 let stream = futures::stream::iter([Ok(series(0, 25))]).boxed();
                 Ok(Execution::CopyOut { options: copy_options(s), columns, schema, stream })
             }
-            other => Err(Error::new(ErrorKind::Syntax, format!("the fake does not know \"{other}\""))),
+            other => Err(Error::new(ErrorKind::Syntax, format!("the fake database does not support \"{other}\""))),
         }
     }
 

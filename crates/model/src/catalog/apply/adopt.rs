@@ -59,7 +59,7 @@ impl Catalog {
         Ok([(*site, full)].into())
     }
 
-    /// Returns the name of the fragment that has adopted the external table `full`, if any.
+    /// Returns the name of the fragment that has adopted the external table `full_name`, if any.
     fn adopting_fragment(&self, site: SiteId, full: &str) -> Option<&str> {
         let mut fragments = self.tables.values().flat_map(|t| &t.fragments);
         let storage_sites = self.storage_sites(site);

@@ -186,8 +186,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Checks that a column is not part of the fragmentation key of this table or referenced by that of a derived
-    /// table.
+    /// Checks that a column is not in this table's fragmentation key and is not the parent column of a derived table.
     fn check_not_fragmentation_key(&self, table: &Table, id: ColumnId) -> Result<()> {
         let name = table.column_names(&[id]).concat();
         let own = match &table.fragmentation {

@@ -8,7 +8,7 @@ use crate::{SiteEngine, SiteId};
 use std::collections::BTreeSet;
 
 impl Catalog {
-    /// Keeps the first site of each node, and every site that is not on a node of a cluster.
+    /// Filters `sites` down to the first site of each cluster node, plus all sites that no cluster node hosts.
     pub fn one_site_per_node(&self, mut sites: Vec<SiteId>) -> Vec<SiteId> {
         let mut nodes = BTreeSet::new();
         sites.retain(|id| self.sites.get(id).and_then(|site| site.node()).is_none_or(|node| nodes.insert(node)));

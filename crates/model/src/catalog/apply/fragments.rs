@@ -262,7 +262,7 @@ impl Catalog {
         if table.fragments.with_buckets(at).len() > 1 {
             return Err(Error::new(
                 ErrorKind::DependentObjects,
-                format!("cannot drop table {name} because a key within its bounds is salted"),
+                format!("cannot drop table {name} because it covers a salted key"),
             )
             .hint("Use ALTER TABLE … UNSALT KEY first."));
         }
@@ -332,8 +332,8 @@ fn derived_fragment(child: &str, parent: &str, id: FragmentId, of: &Fragment, di
     }
 }
 
-/// Returns the replica sites of fragment `at`. Fragments are assigned round-robin, and further replicas go to the
-/// following sites.
+/// Returns the replica sites of the fragment at `position`. Fragments are assigned round-robin, and further replicas go
+/// to the following sites.
 pub(super) fn round_robin_sites(sites: &[SiteId], at: usize, replicas: u32) -> Vec<SiteId> {
     sites.iter().cycle().skip(at % sites.len()).take(replicas as usize).copied().collect()
 }

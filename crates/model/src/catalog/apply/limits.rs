@@ -29,7 +29,7 @@ pub(super) const MAX_ROLES: usize = 65_536;
 /// Maximum number of entries in an access control list.
 pub(super) const MAX_ACCESS_ENTRIES: usize = 65_536;
 
-/// Checks that one more object can be added to the `present` ones without exceeding `limit`.
+/// Checks that one more object can be added to `count` existing ones without exceeding `limit`.
 pub(super) fn check(what: &str, present: usize, limit: usize) -> Result<()> {
     if present < limit {
         return Ok(());

@@ -1,6 +1,6 @@
-//! Replicas that have lost committed writes, and fragments that have no good replica left.
+//! Handles replicas that have lost committed writes, and lost fragments, which have no up-to-date replica left.
 //!
-//! Leaderless tables and replica groups track this themselves; the rules here apply to `replication = 'all'`.
+//! These rules apply to `replication = 'all'`. Leaderless tables and replica groups track data loss themselves.
 //!
 //! Invariant: a lost fragment has exactly one entry in `replicas` and none in `joining`, so no replica is overwritten
 //! before an operator has chosen the one to keep.
@@ -14,7 +14,7 @@ impl Table {
     /// Checks that a fragment of this table may be read or written.
     ///
     /// # Errors
-    /// `DataCorrupted`: the fragment is lost.
+    /// `DataCorrupted` if the fragment is lost.
     pub fn check_not_lost(&self, fragment: &Fragment) -> Result<()> {
         if !fragment.lost {
             return Ok(());
@@ -22,18 +22,18 @@ impl Table {
         let (fragment, table) = (&fragment.name, &self.name);
         let message = format!("fragment \"{fragment}\" of table \"{table}\" has no up-to-date replica");
         Err(Error::new(ErrorKind::DataCorrupted, message)
-            .detail("Its last serving replica is on a site that came back empty or with older data.")
+            .detail("Its last serving replica is on a site whose data was erased or replaced with an older version.")
             .hint(format!(
-                "To go on with the rows that are left, run ACCEPT DATA LOSS FOR FRAGMENT \"{fragment}\" OF \"{table}\". \
-                 atoll.replicas lists all lost fragments."
+                "To continue with the remaining rows, run ACCEPT DATA LOSS FOR FRAGMENT \"{fragment}\" OF \"{table}\". \
+atoll.replicas lists all lost fragments."
             ))
             .table(table))
     }
 
-    /// Checks that a fragment has a serving replica on a site, and another one to rebuild it from.
+    /// Checks that a fragment has a serving replica on `site`, and another serving replica to rebuild it from.
     ///
     /// # Errors
-    /// `NotInPrerequisiteState`; `DataCorrupted`: the fragment is lost.
+    /// `NotInPrerequisiteState` if either replica is missing. `DataCorrupted` if the fragment is lost.
     pub fn check_may_rebuild(&self, fragment: &Fragment, site: SiteId, site_name: &str) -> Result<()> {
         self.check_not_lost(fragment)?;
         let name = &fragment.name;
@@ -41,7 +41,7 @@ impl Table {
             return Err(prerequisite_error(format!(
                 "fragment \"{name}\" has no serving replica on site \"{site_name}\""
             ))
-            .hint("atoll.replicas lists the replicas. One that does not serve is already being rebuilt."));
+            .hint("atoll.replicas lists the replicas. A replica that is not serving is already being rebuilt."));
         }
         if fragment.replicas.len() == 1 {
             return Err(prerequisite_error(format!(
@@ -104,7 +104,7 @@ impl Catalog {
         })
     }
 
-    /// Rejects commands that would copy the rows of a lost fragment, or place new rows beside them.
+    /// Rejects commands that would copy the rows of a lost fragment, or co-locate a new table with it.
     pub(super) fn check_lost_unchanged(&self, before: &Catalog, command: &CatalogCommand) -> Result<()> {
         for (table, fragment) in self.lost_fragments() {
             let gains_child = |child: &Arc<Table>| {

@@ -87,7 +87,7 @@ impl Catalog {
     pub(super) fn fresh_id(&mut self) -> Result<u32> {
         let id = self.next_id;
         self.next_id =
-            id.checked_add(1).ok_or_else(|| Error::new(ErrorKind::ProgramLimit, "all object ids have been used"))?;
+            id.checked_add(1).ok_or_else(|| Error::new(ErrorKind::ProgramLimit, "all object IDs have been used"))?;
         Ok(id)
     }
 

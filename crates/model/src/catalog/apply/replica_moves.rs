@@ -58,7 +58,7 @@ impl Catalog {
         }
     }
 
-    /// Applies `change` to the fragment at position `at` in every table that is co-located with `table`.
+    /// Applies `change` to the fragment at `position` in every table that is co-located with `table`.
     pub(super) fn update_co_located_fragments(
         &mut self,
         table: RelationId,
@@ -221,7 +221,7 @@ impl Catalog {
     }
 
     /// Returns true if [`CatalogCommand::SetBehind`](crate::CatalogCommand::SetBehind) would mark a replica on `site`
-    /// stale. `lost` means that the site will not come back.
+    /// stale. `lost` means that the site has failed permanently.
     pub fn can_mark_site_stale(&self, site: SiteId, lost: bool) -> bool {
         self.tables.values().any(|t| t.fragments.iter().any(|f| can_mark_stale(t, f, site, lost)))
     }
@@ -231,7 +231,8 @@ impl Catalog {
     }
 }
 
-/// Returns true if the fragment can do without its replica on `site`, either temporarily or, if `lost`, permanently.
+/// Returns true if the fragment can remain in service without its replica on `site`, either temporarily or, if `lost`,
+/// permanently.
 fn can_mark_stale(table: &Table, fragment: &Fragment, site: SiteId, lost: bool) -> bool {
     let spare = (lost || table.on_replica_down == OnReplicaDown::CatchUp) && fragment.replicas.len() > 1;
     fragment.joining.contains_key(&site) || (spare && fragment.replicas.contains(&site))

@@ -1,9 +1,9 @@
 //! Transactional restarts of sequences.
 //!
-//! A sequence's counter is stored under its id, outside of any transaction. A restart therefore moves the sequence to a
-//! new id: a commit makes the new counter current, and a rollback leaves the old one untouched.
+//! A sequence's counter is stored under its ID, outside of any transaction. A restart therefore moves the sequence to a
+//! new ID: a commit makes the new counter current, and a rollback leaves the old one untouched.
 //!
-//! Invariant: after a restart, nothing in the catalog refers to the old id.
+//! Invariant: after a restart, nothing in the catalog refers to the old ID.
 
 use super::names::no_relation;
 use crate::catalog::{Catalog, Column, Generated, NamedObject, Sequence};

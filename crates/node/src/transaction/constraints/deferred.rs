@@ -1,7 +1,7 @@
 //! Deferred foreign key checks: `DEFERRABLE` and `SET CONSTRAINTS`.
 //!
 //! Every write is checked immediately, and a violation of a deferred constraint is recorded. The commit rechecks only
-//! those values, so a transaction without violations pays nothing.
+//! those values, so a transaction without violations has no extra cost.
 //!
 //! Invariant: a transaction commits only if each recorded value has a locked parent row or no longer has a child row. A
 //! violation stays recorded even after it is fixed, because a rollback to a savepoint may undo the fix.

@@ -53,7 +53,7 @@ impl<'t> PendingChecks<'t> {
         Ok(PendingChecks { table, definitions, indexes, references, unique_values: vec![], parent_keys: vec![] })
     }
 
-    /// Adds the checks for a row that is written to the fragment at position `at`.
+    /// Adds the checks for a row that is written to the fragment at `fragment_index`.
     pub(super) fn add(&mut self, old: Option<&Row>, new: &Row, at: usize) {
         for (constraint, index) in self.indexes.iter().enumerate() {
             if let Some(values) = changed_values(old, new, &index.positions) {

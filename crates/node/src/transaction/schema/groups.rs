@@ -1,6 +1,7 @@
 //! Schema changes that involve replica groups.
 //!
-//! Invariant: a group is committed before anything is put there, as only then it has a driver; and it is committed only if it could serve.
+//! Invariants: a group's definition is committed before any replica is placed in it, because only a committed group has
+//! a driver. The definition is committed only if the group would be able to serve.
 
 use crate::context::NodeContext;
 use crate::groups::{GroupDraft, Roster};

@@ -99,8 +99,8 @@ impl SchemaChange<'_> {
         Ok(())
     }
 
-    /// Checks that the sole holder of each truncated fragment is reachable. Otherwise it could keep serving the old
-    /// rows in minority mode ([`crate::island`]).
+    /// Checks that the only participant that stores each truncated fragment is reachable. Otherwise its node could keep
+    /// serving the old rows in minority mode ([`crate::minority`]).
     async fn check_truncated_sites_reachable(&self, catalog: &Catalog, command: &CatalogCommand) -> Result<()> {
         let tables = match command {
             CatalogCommand::Truncate { tables, .. } => tables.as_slice(),

@@ -38,14 +38,16 @@ impl ReplicaSync<'_> {
             before.tables.iter().filter(|(id, table)| !next.tables.get(id).is_some_and(|t| Arc::ptr_eq(t, table)));
         for table in changed.map(|(_, table)| table).filter(|table| table.leaderless().is_some()) {
             match command {
-                // These changes are safe even if a partitioned replica continues with the old definition.
+                // These changes are safe even if a replica behind a network partition continues with the old
+                // definition.
                 CatalogCommand::BeginMove { .. }
                 | CatalogCommand::CancelMove { .. }
                 | CatalogCommand::SetBehind { .. }
                 | CatalogCommand::LoseSite { .. }
                 | CatalogCommand::Rejoin { .. }
                 | CatalogCommand::AlterTable { change: TableChange::SetLeaderless(_), .. } => {}
-                // Some rows are effectively lost already. Without this exception, their node could never be removed.
+                // All replicas of some fragment are unreachable, so its rows are effectively lost. Without this
+                // exception, their nodes could never be removed.
                 CatalogCommand::DropTable { .. } if table.fragments.iter().any(is_away) => {}
                 CatalogCommand::PromoteCopy { fragment, .. } => self.converge_replicas(table, Some(fragment)).await?,
                 _ => self.converge_replicas(table, None).await?,

@@ -16,7 +16,7 @@ use atoll_ports::site::LockMode;
 use futures::TryStreamExt as _;
 use std::sync::Arc;
 
-/// Brings the sites in line with a new catalog.
+/// Updates the storage on the sites to match a new catalog.
 pub(crate) struct StorageChange<'a> {
     pub(in crate::transaction) node: &'a NodeContext,
     pub(in crate::transaction) branches: Branches<'a>,

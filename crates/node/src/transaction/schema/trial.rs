@@ -1,6 +1,7 @@
 //! ALTER SITE: tests new options before they are accepted.
 //!
-//! Invariant: a site's new options lead to a reachable server that has the replicas which the catalog places there.
+//! Invariant: a site's new options refer to a reachable server that has the replicas which the catalog allocates to the
+//! site.
 
 use crate::indexed_catalog::Definitions;
 use crate::route;

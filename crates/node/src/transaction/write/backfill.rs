@@ -1,7 +1,7 @@
 //! Writes to replicas that are being backfilled.
 //!
 //! Invariant: writers and the backfill task both lock a row at the first serving replica before they write it to the
-//! new replica, so their writes cannot cross.
+//! new replica, so their writes to that row are serialized.
 
 use crate::context::NodeContext;
 use crate::route;
@@ -84,8 +84,8 @@ impl BackfillWriter<'_> {
 
     /// Waits for partially applied commits that span a replica under backfill and the first serving replica.
     ///
-    /// The previous holder of a row lock on one of them may not have committed on the other yet, where its new rows are
-    /// invisible and cannot be waited for.
+    /// The previous holder of a row lock may have committed on one of the two replicas but not yet on the other. There,
+    /// its new rows are still invisible, so a row lock cannot wait for them.
     pub(crate) async fn wait_for_partial_commits(&self, replica: &Replica) -> Result<()> {
         let at = replica.table.fragment_position(replica.fragment);
         let first = route::first_replica(&replica.table, at.unwrap_or_default())?;

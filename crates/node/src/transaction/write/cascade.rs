@@ -1,8 +1,8 @@
 //! The parent side of foreign keys: checks and referential actions when a referenced row is deleted, updated or moved.
 //!
-//! A transaction that writes a child row holds a shared lock on the parent row until it ends. One that deletes the
-//! parent or changes its key holds an exclusive lock. Once the parent has been written, every child is therefore either
-//! committed or written by this transaction.
+//! A transaction that writes a child row holds a shared lock on the parent row until it ends. A transaction that
+//! deletes the parent or changes its key holds an exclusive lock. Once the parent has been written, every child is
+//! therefore either committed or written by this transaction.
 //!
 //! Children are searched in both the transaction's snapshot and a new one, because the statement's snapshot may be
 //! older than the newest child. They are then locked. The lock returns each row's current version, and fails with 40001
@@ -220,8 +220,8 @@ impl<'a> ChildSearch<'a> {
         Ok(ChildSearch { writer, parents: participants.into_iter().collect() })
     }
 
-    /// Returns and locks the child rows with the given values, each with its fragment. `at` is the parent row's former
-    /// fragment.
+    /// Returns and locks the child rows with the given values, each with its fragment. `fragment_index` is the parent
+    /// row's former fragment.
     async fn rows(
         &mut self,
         parent: &Arc<Table>,
@@ -231,7 +231,8 @@ impl<'a> ChildSearch<'a> {
         mode: LockMode,
     ) -> Result<Vec<(usize, Row)>> {
         let positions: Vec<usize> = columns.iter().filter_map(|c| child.position(*c)).collect();
-        // Determine where a child's writer may have locked the parent row, which may have moved since.
+        // Determine the participants at which a child's writer may have locked the parent row, which may have moved
+        // since.
         let held = if is_co_located {
             vec![self.writer.node.sites.participant(route::first_replica(parent, at)?.site)?]
         } else {

@@ -37,7 +37,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Maximum nesting depth of foreign key cascades.
 const MAX_CASCADE_DEPTH: usize = 200;
 
-/// Number of rows from which all fragments are written concurrently. At this size, throughput matters more than
+/// Minimum number of rows for which all fragments are written concurrently. At this size, throughput matters more than
 /// avoiding deadlocks through ordering.
 const PARALLEL_WRITE_ROWS: usize = 1000;
 
@@ -159,7 +159,7 @@ impl Writer<'_> {
             .table(&table.name))
     }
 
-    /// Like [`Txn::write_placed`], for recursive calls from a cascade.
+    /// Like [`Writer::write_placed`], for recursive calls from a cascade.
     pub(super) fn write_cascaded<'a>(
         &'a self,
         table: &'a Arc<Table>,
@@ -235,13 +235,13 @@ impl Writer<'_> {
             events.iter().for_each(|(at, id)| known.put(topic.id, None, &[id], *at));
         }
         self.has_events.store(true, Ordering::Relaxed);
-        for queues in queues.iter().filter_map(|id| definitions.tables.get(id)) {
+        for queue_table in queues.iter().filter_map(|id| definitions.tables.get(id)) {
             let row = |(at, id): &(usize, Value)| PlacedChange {
                 change: RowChange::Insert(vec![id.clone()]),
                 from: None,
                 to: Some(*at),
             };
-            self.write_cascaded(queues, events.iter().map(row).collect(), depth + 1).await?;
+            self.write_cascaded(queue_table, events.iter().map(row).collect(), depth + 1).await?;
         }
         Ok(())
     }
@@ -275,7 +275,7 @@ impl Writer<'_> {
             return self.apply_in_order(table, added).await;
         }
         let concurrent = non_empty_batches(added).map(|(at, changes)| self.apply_at(table, at, changes));
-        // Run all lookups to completion even if one fails, so that none is cancelled midway.
+        // Run all writes to completion even if one fails, so that none is cancelled midway.
         join_all(concurrent).await.into_iter().collect()
     }
 

@@ -1,5 +1,5 @@
-//! Buffers events for a topic on an external broker. The transaction holds them, so that savepoints can undo them,
-//! until the committing caller takes and sends them.
+//! Buffers events for a topic on an external broker. The transaction holds the events so that a rollback to a savepoint
+//! can discard them. The caller that commits removes them from the buffer and sends them.
 //!
 //! Invariant: all events belong to one topic, and a transaction cannot commit while it still holds any.
 

@@ -1,7 +1,8 @@
 //! Writes to the target fragments of a split or merge.
 //!
-//! Invariants: a row of an heir is written under the row's lock at the source's first copy, in the transaction that has that lock; heirs begin empty and miss
-//! no write. So what an heir has is never out of date, and all that it can lack are rows that nobody has touched since it was begun.
+//! Invariants: a transaction writes a row to a target fragment only while it holds that row's lock at the source
+//! fragment's first replica. Targets start empty and miss no write. A target's rows are therefore never out of date,
+//! and a target can lack only rows that have not been written since it was created.
 
 use super::PlacedChange;
 use super::backfill::BackfillWriter;

@@ -1,8 +1,9 @@
-//! Lost and restored disks, before and after splits. Uses three replicators with one store each, over an in-memory
-//! network.
+//! Tests lost and restored disks, before and after splits. Uses three replicators with one store each, over an
+//! in-memory network.
 //!
-//! Invariant: while a good replica exists, no row is lost, and a replica that is marked stale returns all rows or an
-//! error. If it is not marked, the other replicas detect the loss before a split or merge can use it.
+//! Invariant: while an intact replica exists, no row is lost, and a replica that is marked stale returns all rows or an
+//! error. If a damaged replica is not marked stale, the other replicas detect the data loss before a split or merge can
+//! use it.
 
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::transport::memory::Network;
@@ -38,7 +39,7 @@ struct Cluster {
     catalog: Arc<Catalog>,
     sites: Vec<SiteId>,
     nodes: Vec<Node>,
-    /// The table should contain all keys below this number.
+    /// The number of rows inserted so far. The table should contain all keys below this number.
     rows: i64,
     directories: Vec<tempfile::TempDir>,
 }
@@ -79,7 +80,7 @@ fn table_of(catalog: &Catalog) -> Arc<Table> {
     catalog.table("t").expect("the table is never dropped").clone()
 }
 
-/// Repeats an operation while it fails because a replica is stale, or is still believed to be down.
+/// Retries an operation while it fails because a replica is stale or is still marked as down.
 async fn retried<T>(operation: impl AsyncFn() -> Result<T>) -> Result<T> {
     let began = Instant::now();
     loop {
@@ -132,7 +133,7 @@ impl Cluster {
         self.network.kill(&node_id(at).to_string());
     }
 
-    /// Starts a stopped node from a backup. If `is_marked` is true, its replicas are marked stale, as when the cluster
+    /// Starts a stopped node from a backup. If `mark_stale` is true, its replicas are marked stale, as when the cluster
     /// detects the restore.
     async fn restore(&mut self, at: usize, backup: &Backup, is_marked: bool) -> Result<()> {
         let node = self.launch(at, backup, is_marked).await?;
@@ -182,7 +183,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until all replicas have converged, as every change of the table's definition does first.
+    /// Waits until all replicas have converged. Every schema change of the table starts with this step.
     async fn converge(&self, at: usize) -> Result<()> {
         let table = table_of(&self.catalog);
         for fragment in &table.fragments {
@@ -196,15 +197,17 @@ impl Cluster {
         self.nodes.iter().for_each(|node| node.replicator.apply_catalog(&self.catalog));
     }
 
-    /// Splits or merges as a transaction does, with one node's replicas as the source. Returns the new names.
+    /// Splits or merges fragments as a transaction does, reading from the replicas on node `source`. Returns the names
+    /// of the target fragments.
     async fn reshape(&mut self, source: usize, reshape: RepartitionOp) -> Result<Vec<String>> {
         self.converge(source).await?;
         let command = |step| CatalogCommand::Succession { table: "t".to_owned(), step };
         let begun = self.catalog.apply(&command(RepartitionStep::Begin { reshape, by_load: false, down: vec![] }))?;
         let (table, rows) = (table_of(&begun), self.rows_at(source).await?);
         let unversioned = Arc::new(Table { replication: Replication::All, ..(*table).clone() });
-        let is_moved =
-            |row: &&Row| table.place_key(&[&row[0]]).is_some_and(|at| table.source_positions().contains(&at));
+        let is_moved = |row: &&Row| {
+            table.place_key(&[&row[0]]).is_some_and(|position| table.source_positions().contains(&position))
+        };
         for at in 0..NODES {
             let branch = self.nodes[at].engine.site(self.sites[at])?.begin(BranchOptions::default()).await?;
             for (position, target) in table.target_fragments().iter().enumerate() {
@@ -225,7 +228,7 @@ impl Cluster {
         self.reshape(source, RepartitionOp::Split { fragment, at: None }).await
     }
 
-    /// Accepts the loss of every fragment, and returns for how many that was necessary.
+    /// Accepts the data loss of every fragment, and returns the number of fragments that required it.
     async fn accept_loss(&self) -> Result<usize> {
         let (table, mut accepted) = (table_of(&self.catalog), 0);
         for fragment in &table.fragments {
@@ -318,7 +321,7 @@ async fn a_replica_from_before_a_change_of_the_definition_is_rebuilt() -> Result
         }
         cluster.publish(next);
     }
-    // Rebuild first from a good replica, then by accepting the loss.
+    // Rebuild first from an intact replica, then by accepting the data loss.
     for lost in [2..NODES, 0..NODES] {
         lost.clone().for_each(|at| cluster.stop(at));
         for at in lost {
@@ -346,7 +349,7 @@ async fn without_a_good_replica_nothing_serves_until_the_loss_is_accepted() -> R
     cluster.insert(2, 20).await?;
     cluster.split(0).await?;
     cluster.converge(0).await?;
-    assert_eq!(cluster.accept_loss().await?, 0, "all replicas are good");
+    assert_eq!(cluster.accept_loss().await?, 0, "all replicas are intact");
     (0..NODES).for_each(|at| cluster.stop(at));
     for at in 0..2 {
         cluster.insert(at, 10).await?;
@@ -355,7 +358,11 @@ async fn without_a_good_replica_nothing_serves_until_the_loss_is_accepted() -> R
     }
     let table = table_of(&cluster.catalog);
     let first = &table.fragments[0];
-    let error = cluster.nodes[0].replicator.accept_loss(first.id).await.expect_err("node 3 might be good");
+    let error = cluster.nodes[0]
+        .replicator
+        .accept_loss(first.id)
+        .await
+        .expect_err("node 3 is down and may have an intact replica");
     assert!(error.message().contains(&first.name), "{error}");
 
     cluster.restore(2, &Backup::new(), true).await?;

@@ -2,11 +2,12 @@
 //! duplicated or dropped. Transfers are split into single rows, delayed and interrupted. Disks are lost, and requests
 //! are retried on other replicas.
 //!
-//! At every step, a replica has all writes that its clock covers and none beyond its horizon. At the end:
+//! At every step, a replica has all writes that its clock covers and none beyond its horizon (the upper bound on the
+//! writes that it may contain). At the end:
 //!
 //! - All replicas are equal and have purged all tombstones.
-//! - Each value is visible, was overwritten by a write that had seen it, or is listed as a lost update.
-//! - No value is visible that such a write has overwritten.
+//! - Each value is visible, was overwritten by a causally later write, or is listed as a lost update.
+//! - No value is visible that a causally later write has overwritten.
 //! - Counters are exact.
 //!
 //! `ATOLL_LEADERLESS_SEEDS` sets the number of schedules.

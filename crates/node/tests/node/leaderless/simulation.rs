@@ -1,4 +1,5 @@
-//! The simulation: three replicas and a stand-in, a random schedule, and a model of the writes that each has seen.
+//! Simulates three replicas and a stand-in (a site that stores a replica's log for hinted handoff) under a random
+//! schedule. A model tracks the writes that each has applied.
 
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_model::leaderless::{
@@ -31,9 +32,9 @@ const KEYS: usize = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Defect {
     None,
-    /// A piece of a transfer is skipped.
+    /// A chunk of a transfer is skipped.
     Gap,
-    /// The clock advances after the first piece of a transfer.
+    /// The clock advances after the first chunk of a transfer instead of the last.
     EarlyClock,
     /// Tombstones are purged by age, whether or not all replicas have them.
     AgedTombstones,
@@ -66,7 +67,7 @@ struct Transfer {
     asked: TransferRequest,
     head: TransferHeader,
     items: VecDeque<TransferItem>,
-    /// The writes that the sender had seen.
+    /// The writes that the sender had applied.
     seen: BTreeSet<usize>,
     hidden: Vec<usize>,
     is_begun: bool,
@@ -89,7 +90,7 @@ pub(super) struct Simulation {
     replicas: [SimulatedReplica; REPLICAS + 1],
     /// Progress reports in transit: sender, receiver and progress.
     in_flight: Vec<(usize, usize, ReplicaProgress)>,
-    /// Abandoned transfers that may still arrive, each with its receiver.
+    /// Abandoned transfers that may still arrive, each with its receiver's index.
     late: Vec<(usize, Transfer)>,
     partitioned: Option<usize>,
     writes: Vec<Write>,
@@ -300,7 +301,7 @@ impl Simulation {
             return self.engine.mark_void(&self.at(source)).await;
         }
         // A replica that has lost its disk looks new until it detects the loss. A replica under backfill does not pull
-        // from it, because it has none of its writes.
+        // from such a source, because the source has none of its earlier writes.
         if !place(source).is_complete(self.standing(source)?.role)
             && self.standing(source)?.role != ReplicaRole::StandIn
         {
@@ -327,7 +328,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Applies the next piece of a replica's transfer.
+    /// Applies the next chunk of a replica's transfer.
     async fn receive_piece(&mut self, at: usize) -> Result<()> {
         let Some(mut transfer) = self.replicas[at].transfer.take() else { return Ok(()) };
         if self.merge(at, &mut transfer).await? {
@@ -336,7 +337,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Merges one piece of a transfer. Returns true if more pieces follow.
+    /// Merges one chunk of a transfer. Returns true if more chunks follow.
     async fn merge(&mut self, at: usize, transfer: &mut Transfer) -> Result<bool> {
         let (replica, begins_anew) = (self.at(at), !matches!(transfer.asked, TransferRequest::Since(_)));
         if begins_anew && !std::mem::replace(&mut transfer.is_begun, true) {
@@ -363,8 +364,8 @@ impl Simulation {
             Err(error) if error.kind() == ErrorKind::SerializationFailure => return Ok(false),
             outcome => outcome?,
         }
-        // Nothing is sent for a purged row, and a stand-in covers the writes that all replicas had without storing
-        // their rows.
+        // Two kinds of writes count as received although no row is sent: writes to purged rows and, on a stand-in,
+        // writes that precede its log because all replicas already had them.
         let is_covered_write = |write: &Write| {
             let is_forgotten = transfer.hidden.contains(&write.key)
                 && (head.is_whole || write.position <= head.standing.floor.get(site(write.site)));
@@ -420,8 +421,8 @@ impl Simulation {
         .await
     }
 
-    /// Wipes a replica's disk, but only if other replicas have all of its writes. Otherwise those writes would be lost
-    /// by design.
+    /// Wipes a replica's disk, but only if the other replicas have all of its writes. Otherwise those writes would be
+    /// lost by design.
     async fn wipe(&mut self, at: usize) -> Result<()> {
         let own = self.standing(at)?.clock;
         for other in 0..REPLICAS {

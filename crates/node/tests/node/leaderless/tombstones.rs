@@ -50,7 +50,7 @@ impl ReplicaPair {
         branch.commit().await.map(drop)
     }
 
-    /// Returns a request to purge all current tombstones of `here`.
+    /// Returns bounds that purge all current tombstones of the local replica.
     fn all_tombstones(&self) -> Result<GcBounds> {
         let (standing, now) = self.engine.progress(&self.here)?;
         Ok(GcBounds { deletions: Some((now, standing.clock)), ..GcBounds::default() })
@@ -71,7 +71,7 @@ impl ReplicaPair {
 
 #[tokio::test]
 async fn purge_retains_tombstone_recreated_concurrently() -> Result<()> {
-    // More tombstones than one commit purges.
+    // Use more tombstones than a single commit can purge.
     const ROWS: i64 = 10_000;
     let directory = directory()?;
     let pair = ReplicaPair::open(directory.path())?;
@@ -118,7 +118,7 @@ async fn insert_wins_over_purged_deletion_with_future_timestamp() -> Result<()> 
     let (mut ahead, mut deletion) = (pair.send(there, here)?, Version::default());
     let (rules, hour) = (Rules::of(&there.table).ok_or_else(|| Error::internal("no rules"))?, 3_600_000_000);
     deletion.write(rules, Writer { site: there.site, now: engine.progress(there)?.1 + hour, purged_stamp: 0 }, None)?;
-    // A deletion has no row, so this is its stored form.
+    // A deletion has no row, so its stored form is only the encoded version.
     ahead.1.items[0].state = postcard::to_extend(&deletion, vec![]).map_err(|e| Error::internal(e.to_string()))?;
     for at in [here, there] {
         pair.merge(at, ahead.clone()).await?;

@@ -1,5 +1,5 @@
-//! Fault injection for sites. The calling process either crashes before or after a chosen call and makes no further
-//! calls, or pauses there while something else crashes.
+//! Fault injection for sites. The node either crashes before or after a chosen site call and makes no further calls, or
+//! pauses there while the test crashes something else.
 
 use atoll_macros::dyn_async;
 use atoll_model::{FragmentId, IndexId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value};
@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// A fault injector that counts the steps of finishing transactions and stops the process at one of them.
+/// A fault injector that stops the node at a chosen step of the commit protocol. A step is the point before or after a
+/// call of `prepare`, `commit` or `finish`.
 #[derive(Default)]
 pub struct FaultInjector {
     state: Mutex<State>,
@@ -26,37 +27,37 @@ pub struct FaultInjector {
 struct State {
     /// Number of steps until the fault, or `None` if none is armed.
     left: Option<usize>,
-    /// If set, the process pauses at the first step whose name starts with this prefix.
+    /// If set, the node pauses at the first step whose name starts with this prefix.
     pause: Option<String>,
-    /// True if the process pauses instead of crashing.
+    /// True if the node pauses instead of crashing.
     pauses: bool,
     dead: bool,
     steps: Vec<String>,
 }
 
 impl FaultInjector {
-    /// Makes the process crash at the given step from now, counting from 0.
+    /// Makes the node crash at the given step from now, counting from 0.
     pub fn arm(&self, step: usize) {
         *self.state.lock() = State { left: Some(step), ..State::default() };
     }
 
-    /// Makes the process pause at the given step.
+    /// Makes the node pause at the given step.
     pub fn pause_at(&self, step: usize) {
         *self.state.lock() = State { left: Some(step), pauses: true, ..State::default() };
     }
 
-    /// Makes the process pause at the first step whose name starts with `name`.
+    /// Makes the node pause at the first step whose name starts with `name`.
     pub fn pause_before(&self, name: &str) {
         *self.state.lock() = State { pause: Some(name.to_owned()), pauses: true, ..State::default() };
     }
 
-    /// Resumes a paused process.
+    /// Resumes a paused node.
     pub fn resume(&self) {
         *self.state.lock() = State { steps: self.steps(), ..State::default() };
         self.resumed.notify_waiters();
     }
 
-    /// Waits until the process has crashed or paused.
+    /// Waits until the node has crashed or paused.
     pub async fn reached(&self) {
         self.reached.notified().await;
     }

@@ -104,7 +104,8 @@ impl Run {
         self.runtime.spawn(future)
     }
 
-    /// Marks the store's group members stale, as a node does when the cluster detects that it was rolled back.
+    /// Marks the store's replica group members stale, as a node does when the cluster detects that its store was
+    /// restored from an older backup.
     pub fn mark_group_members_stale(&self) -> TestResult {
         let engine = EmbeddedEngine::new(self.store.clone(), ParticipantId(0), 1 << 20)?;
         Ok(self.block_on(engine.mark_group_members_stale())?)

@@ -15,7 +15,7 @@ pub(super) fn text(source: &Source<'_>, table: &Table, bounds: &FragmentBounds) 
 
 /// Returns true if the values in a fragment's bounds are hidden from the role.
 pub(super) fn are_hidden(source: &Source<'_>, table: &Table, bounds: &FragmentBounds) -> bool {
-    // A co-located table has copies of its root's bounds, including those of splits from before its creation.
+    // A co-located table inherits the bounds of its root table, including those from splits that preceded its creation.
     let root = source.catalog.tables.get(&table.id).map_or(table, |table| source.catalog.root_of(table).as_ref());
     let may_come_from_rows = match bounds {
         FragmentBounds::Range { .. } => root.splitting.generation > 0,

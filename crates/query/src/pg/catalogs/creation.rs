@@ -1,4 +1,4 @@
-//! Generates the DDL that recreates a topic or materialized view at its current sites.
+//! Generates the DDL that recreates a topic or materialized view on its current sites.
 
 use super::bounds;
 use super::table::Source;
@@ -63,7 +63,7 @@ fn column(column: &Column) -> String {
     format!("{} {}{}{filled}", quote_ident(&column.name), column.ty, if column.not_null { " NOT NULL" } else { "" })
 }
 
-/// Returns the PARTITION BY and WITH clauses. WITH has `options` and the options common to all tables.
+/// Returns the PARTITION BY and WITH clauses. The WITH clause lists `options` and the options common to all tables.
 fn placement(catalog: &Catalog, table: &Table, mut options: Vec<String>) -> String {
     if let Fragmentation::Derived { parent, column, .. } = &table.fragmentation {
         let (parent, column) = (catalog.tables.get(parent), table.position(*column).map(|at| &table.columns[at]));

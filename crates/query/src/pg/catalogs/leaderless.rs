@@ -54,8 +54,8 @@ fn options(catalog: &Catalog, table: &Table) -> Option<Row> {
     Some(vec![t(&table.name), write, read, b(options.sloppy_quorum), t(options.conflict.name()), t(topology)])
 }
 
-/// Returns one row per replica: its table, fragment and site, followed by the columns from `rest`. `rest` also receives
-/// all replicas of the fragment.
+/// Returns one row per replica: its table, fragment and site, followed by the columns that the callback returns. The
+/// callback also receives all replicas of the fragment.
 fn replica_rows(
     catalog: &Catalog,
     all: &[LeaderlessReplicaInfo],

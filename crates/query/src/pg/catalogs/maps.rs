@@ -1,4 +1,4 @@
-//! `atoll.maps`: the routing maps with which a driver locates rows.
+//! `atoll.maps`: the shard maps that a driver uses to locate rows.
 //!
 //! Invariant: a map is the table's catalog entry, so a driver locates rows with the same code as the nodes. It is
 //! visible only to roles with a privilege on the table. If any bounds are hidden from the role, the map names no sites,

@@ -1,7 +1,7 @@
 //! The system catalogs as tables: `pg_catalog`, `information_schema` and `atoll`.
 //!
-//! Invariant: rows are generated from the catalog and the cluster's statistics only when a query reads them, so unread
-//! tables add no cost to a planner state.
+//! Invariant: rows are generated from the catalog and the cluster's statistics only when a query reads them, so tables
+//! that a query does not read cost nothing.
 
 mod activity;
 mod atoll;

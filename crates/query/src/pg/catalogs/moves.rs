@@ -1,4 +1,5 @@
-//! `atoll.moves`: replica backfills, for fragment moves and for sites that were down.
+//! `atoll.moves`: the progress of replica backfills, both for fragment moves and for replicas that are catching up
+//! after an outage.
 
 use super::table::{AsyncSource, Definition, async_table, maybe, t, time};
 use crate::rows::number;

@@ -117,7 +117,7 @@ async fn row(context: &AsyncSource, catalog: &Catalog, consumer: &Consumer) -> R
     ]
 }
 
-/// Returns the result of [`offsets::backlog`], or `None` if it is unknown.
+/// Returns the result of [`offsets::backlog`], or `None` if the consumer's offsets are unavailable.
 async fn backlog(cluster: &Arc<dyn Cluster>, consumer: &Consumer) -> Option<(u64, Option<i64>)> {
     let txn = cluster.begin(BranchOptions { read_only: true, ..BranchOptions::default() });
     txn.begin_statement().await.ok()?;
@@ -138,7 +138,7 @@ async fn count_events(
     let txn = cluster.begin(BranchOptions { read_only: true, ..BranchOptions::default() });
     txn.begin_statement().await.ok()?;
     let mut first: Option<String> = None;
-    // The tables of broker consumers have no event ID column.
+    // The queue and dead-letter tables of a Kafka consumer have no event ID column.
     let (key, mut count) = (table.position_of(EVENT_ID).unwrap_or(0), 0);
     for (at, fragment) in table.fragments.iter().enumerate() {
         let request = ScanRequest {

@@ -1,7 +1,8 @@
 //! `pg_advisory_lock(…)` and related functions.
 //!
-//! Invariant: they wait asynchronously, so cancel requests and timeouts can interrupt them.
-//! [`rewrite`](crate::pg::rewrite) appends a distinct number after the key, so that two identical calls are not merged.
+//! Invariant: the functions wait asynchronously, so cancel requests and timeouts can interrupt them.
+//! [`rewrite`](crate::pg::rewrite) appends a unique number as an extra argument, so that the optimizer does not merge
+//! two identical calls.
 
 use super::scalar::values;
 use super::session::SessionHooks;

@@ -22,7 +22,7 @@ use std::sync::{Arc, LazyLock};
 const AVERAGE_SCALE: i8 = 18;
 const ADDED_SCALE: i8 = 4;
 
-/// A DataFusion aggregate with different argument coercion.
+/// A wrapper that changes the argument coercion of a DataFusion aggregate.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Retyped {
     inner: Arc<AggregateUDF>,
@@ -31,8 +31,8 @@ struct Retyped {
     aliases: Vec<String>,
 }
 
-/// The internal name of `sum`. Next to a DISTINCT aggregate, DataFusion's optimizer rewrites any function named "sum"
-/// into a sum of sums, and assumes that both have the same type.
+/// The internal name of `sum`. If a query also has a DISTINCT aggregate, DataFusion's optimizer rewrites any function
+/// named "sum" into a sum of sums, and assumes that both have the same type.
 const SUM: &str = "exact_sum";
 
 /// Returns `sum` and `avg`.

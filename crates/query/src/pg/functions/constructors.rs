@@ -31,7 +31,7 @@ pub(super) fn functions() -> Vec<Scalar> {
                 .ok_or_else(|| range("date", &args[..3]))?;
             let local = day * DAY + time_of_day(&args[3], &args[4], &args[5])?;
             Ok(Value::TimestampTz(match args.get(6) {
-                // Unlike in other zone names, a positive offset here is east of UTC.
+                // Unlike in POSIX-style zone names, a positive offset here is east of UTC.
                 Some(zone) => match text(zone).split_at_checked(1) {
                     Some(("+", rest)) => Zone::named(&format!("-{rest}"))?.to_instant(local),
                     Some(("-", rest)) => Zone::named(&format!("+{rest}"))?.to_instant(local),

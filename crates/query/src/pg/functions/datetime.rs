@@ -370,7 +370,8 @@ fn parts() -> Vec<Scalar> {
             let t = utc_micros(&call.types[1], &args[1], call.zone())?;
             let local = zone.to_local(t);
             let truncated = truncate(&field, &call.types[1], local)?;
-            // Keep the original offset, because an hour that repeats at a DST change has two starts.
+            // Keep the original UTC offset, because the truncated local time is ambiguous in the hour that repeats at a
+            // DST change.
             Ok(Value::TimestampTz(if is_time_of_day_field(&field) {
                 t - (local - truncated)
             } else {

@@ -27,7 +27,7 @@ pub fn index_oid(table: &Table, index: Option<&Index>) -> i64 {
     0x4000_0000 + i64::from(table.id.0) * 1024 + index.map_or(0, |i| i64::from(i.id.0))
 }
 
-/// Returns the OID of the constraint at position `at` in [`constraints`].
+/// Returns the OID of the constraint at the given position in [`constraints`].
 pub fn constraint_oid(table: &Table, at: usize) -> i64 {
     0x8000_0000 + i64::from(table.id.0) * 1024 + at as i64
 }
@@ -189,8 +189,8 @@ pub fn partition_key(table: &Table) -> Option<String> {
     })
 }
 
-/// Returns a table's effective replication. It is quorum if all serving replicas are at replica groups, regardless of
-/// the declaration.
+/// Returns a table's effective replication. It is quorum if all serving replicas are stored on replica groups,
+/// regardless of the declaration.
 pub fn replication(catalog: &Catalog, table: &Table) -> Replication {
     let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas).peekable();
     let is_stored_at_groups = sites.peek().is_some() && sites.all(|site| catalog.is_group(*site));

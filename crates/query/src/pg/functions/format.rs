@@ -459,7 +459,8 @@ pub fn write_number(number: &str, pattern: &str) -> Result<String> {
     let (int, frac) = digits.split_at(digits.len() - places);
     let int = int.trim_start_matches('0');
     let overflow = int.len() > whole;
-    // PostgreSQL stops at a decimal point that has no digits after it, even in the middle of a pair of signs.
+    // PostgreSQL stops formatting at a decimal point that has no digits after it, even between a pair of sign markers.
+    // Reject such patterns.
     if point.is_some_and(|point| places == 0 && point + 1 < tokens.len()) {
         return Err(unsupported());
     }

@@ -9,7 +9,7 @@ use crate::pg::zones;
 use atoll_model::text::{Interval, civil_from_days, days_from_civil, parse_interval};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, Zone};
 
-/// The type of interval lengths, in microseconds.
+/// The SQL type of an interval's length in microseconds, by which intervals are compared.
 const LENGTH: SqlType = SqlType::Numeric(Some((38, 0)));
 
 pub(super) fn functions() -> Vec<Scalar> {

@@ -394,7 +394,8 @@ fn members(json: &str, function: &str, show: &dyn Fn(&str, &str) -> Result<Value
     }
 }
 
-/// Deletes the value at `path`. `at` is the position of its first element, for error messages.
+/// Deletes the value at `path`. The last argument is the position of the first element of `path` in the full path, for
+/// error messages.
 fn delete(json: &mut Json, path: &[Value], at: usize) -> Result<()> {
     let [step, rest @ ..] = path else { return Ok(()) };
     match json {

@@ -20,8 +20,8 @@ const MAX_BYTES: usize = 10 << 20;
 /// A compiled pattern.
 pub(super) struct Pattern {
     regex: Regex,
-    /// `None` if the pattern has no alternation and at most one quantifier, in which case the crate's match equals
-    /// PostgreSQL's.
+    /// `None` if the pattern has no alternation and at most one quantifier, in which case the `regex` crate finds the
+    /// same match as PostgreSQL.
     ends: Option<EndFinder>,
 }
 
@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     fn all(pattern: &str, text: &str) -> Vec<String> {
-        let pattern = Pattern::new(pattern).expect("a pattern");
+        let pattern = Pattern::new(pattern).expect("the pattern is valid");
         pattern.matches(text, 0).filter_map(|found| found.group(0)).map(str::to_owned).collect()
     }
 
@@ -226,14 +226,14 @@ mod tests {
         ] {
             assert_eq!(all(pattern, text), expected, "{pattern}");
         }
-        let pattern = Pattern::new("(\\w+)://(.*?)/").expect("a pattern");
-        let found = pattern.matches("http://a/b/", 0).next().expect("a match");
+        let pattern = Pattern::new("(\\w+)://(.*?)/").expect("the pattern is valid");
+        let found = pattern.matches("http://a/b/", 0).next().expect("the text matches");
         assert_eq!((found.group(0), found.group(2)), (Some("http://a/b/"), Some("a/b")));
-        let two = Pattern::new("aa").expect("a pattern");
+        let two = Pattern::new("aa").expect("the pattern is valid");
         assert_eq!(two.matches("aaaa", 1).map(|found| found.range().start).collect::<Vec<_>>(), [1]);
         // The text around a match affects which groups participate.
-        let either = Pattern::new("(a$)|(a)").expect("a pattern");
-        let found = either.matches("ac", 0).next().expect("a match");
+        let either = Pattern::new("(a$)|(a)").expect("the pattern is valid");
+        let found = either.matches("ac", 0).next().expect("the text matches");
         assert_eq!(found.groups().collect::<Vec<_>>(), [Some("a"), None, Some("a")]);
     }
 

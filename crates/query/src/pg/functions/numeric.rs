@@ -14,8 +14,8 @@ use datafusion::common::ScalarValue;
 
 /// Scale of a quotient.
 pub const QUOTIENT_SCALE: i8 = 20;
-/// Scale of roots, powers and logarithms of numerics. For constant arguments, it is the number of significant digits,
-/// however small the result.
+/// Scale of roots, powers and logarithms of numerics. If the arguments are constants, the scale is increased so that a
+/// small result retains this many significant digits.
 const POWER_SCALE: i8 = 16;
 /// Maximum scale of a numeric.
 const MAX_SCALE: i8 = 38;
@@ -433,7 +433,8 @@ pub(super) fn functions() -> Vec<Scalar> {
             }
             other => Ok(other.clone()),
         })
-        // Only an unconstrained numeric is printed without trailing zeros, and it cannot hold a larger scale.
+        // Return an unconstrained numeric, which is printed without trailing zeros, unless the argument's scale is zero
+        // or too large for that type.
         .returning(|types| {
             let fits = |ty: &SqlType| (1..=atoll_model::UNCONSTRAINED_SCALE).contains(&scale_of(ty));
             Ok(types.first().filter(|ty| !fits(ty)).cloned().unwrap_or(SqlType::Numeric(None)))

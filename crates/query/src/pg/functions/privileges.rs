@@ -82,7 +82,7 @@ pub(super) fn functions(catalog: &Arc<Catalog>, identity: &Identity) -> Vec<Scal
     functions
 }
 
-/// Returns the role to check and the remaining arguments. If there are only `rest` arguments, the role is the current
+/// Returns the role to check and the remaining arguments. If the call has no role argument, the role is the current
 /// user.
 fn user<'a>(catalog: &Catalog, current: &str, args: &'a [Value], rest: usize) -> Result<(Option<String>, &'a [Value])> {
     if args.len() <= rest {

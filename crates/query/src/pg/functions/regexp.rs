@@ -199,7 +199,7 @@ impl Writer {
                 '[' if matches!(chars.peek(), Some('.' | '=')) => {
                     return Err(unsupported_construct("a collating element"));
                 }
-                // These are set operators in the crate's syntax.
+                // These characters are set operators in the syntax of the `regex` crate.
                 ']' | '[' | '&' | '~' => self.out.extend(['\\', c]),
                 c => self.out.push(c),
             }

@@ -136,7 +136,7 @@ const SESSION_FUNCTIONS: [&str; 30] = [
     "pg_indexes_size",
     "pg_database_size",
     "pg_tablespace_size",
-    // A subquery may call any of these functions.
+    // A subquery may call any of these functions, so the function that evaluates subqueries is included.
     crate::read::APPLY_FUNCTION,
     "pg_backend_pid",
     "txid_current",

@@ -50,10 +50,10 @@ pub(super) fn check_arguments(args: &[ColumnarValue], rows: usize) -> atoll_mode
     check_batch_size(args.iter().map(size).fold(0, usize::saturating_add))
 }
 
-/// Replaces DataFusion's amplifying functions by checked ones.
+/// Wraps in a size check the DataFusion functions whose output can be much larger than their input.
 ///
 /// # Errors
-/// If DataFusion lacks one of them.
+/// Fails if DataFusion lacks one of these functions.
 pub(super) fn register(state: &mut SessionState) -> Result<()> {
     for (name, growth) in [
         ("replace", Growth::Replace),
@@ -166,7 +166,7 @@ impl Growth {
                 let (text, from) = (args.text(0), args.text(1));
                 let added = args.text(2).len().saturating_sub(from.len());
                 let at_most = (text.len() / from.len().max(1)).saturating_mul(added);
-                // Searching twice is only worth it if the result could be large.
+                // Count the actual matches only if the upper bound is large, because counting costs an extra scan.
                 if at_most <= 4096 { at_most } else { text.matches(from).count().saturating_mul(added) }
             }
             Growth::Repeat => args.text(0).len().saturating_mul(args.count(1)),

@@ -110,7 +110,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads one digit position. Both patterns accept a digit or the decimal point, and an adjacent sign.
+    /// Reads one digit position. Both `Digit` and `Point` accept a digit or the decimal point, and an adjacent sign.
     fn read_position(&mut self, pattern: Pattern) {
         self.take(|c| c == ' ');
         if self.sign.is_none() && pattern == Pattern::Digit && !self.has_digits() {

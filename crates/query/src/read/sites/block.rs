@@ -47,20 +47,20 @@ impl QueryBlock {
             LogicalPlan::Window(window) => Self::from_plan(&window.input)?.window(window),
             LogicalPlan::Join(join) => Self::from_plan(&join.left)?.join(Self::from_plan(&join.right)?, join),
             other => {
-                Err(format!("{} is done here", other.display().to_string().split([':', ' ']).next().unwrap_or("it")))
+                Err(format!("{} operator", other.display().to_string().split([':', ' ']).next().unwrap_or("unknown")))
             }
         }
     }
 
     fn scan(scan: &TableScan) -> Result<QueryBlock, Reason> {
-        let table = table_of(scan).ok_or("a table of the system")?;
-        let (fragments, site) = table.site_fragments().ok_or("fragments of several sites, or embedded ones")?;
+        let table = table_of(scan).ok_or("scan of a system table")?;
+        let (fragments, site) = table.site_fragments().ok_or("scan of fragments on several sites or on this node")?;
         let columns = match &scan.projection {
             Some(projection) => projection.iter().map(|i| table.visible[*i]).collect(),
             None => table.visible.to_vec(),
         };
         let mut ids = fragments.iter().map(|at| table.table.fragments[*at].id);
-        let fragment = ids.next().ok_or("no fragment")?;
+        let fragment = ids.next().ok_or("scan without fragments")?;
         let replica = Replica { site, fragment, table: table.table.clone() };
         let column =
             |position: usize| SiteExpr::Column { source: 0, position, ty: table.table.columns[position].ty.clone() };
@@ -103,7 +103,7 @@ impl QueryBlock {
     /// Returns the reason why the site cannot evaluate the condition. The block is then unchanged.
     pub(super) fn add_condition(&mut self, schema: &DFSchema, condition: &Expr) -> Result<(), Reason> {
         if self.windowed() {
-            return Err("a condition on what windows gave".into());
+            return Err("filter on the result of a window function".into());
         }
         let condition = Scope { schema, columns: &self.columns }.expr(condition)?;
         let grouped = self.grouped();
@@ -122,11 +122,11 @@ impl QueryBlock {
 
     fn group(mut self, groups: Vec<SiteExpr>) -> Result<QueryBlock, Reason> {
         if self.grouped() || self.windowed() {
-            return Err("groups of groups, or of what windows gave".into());
+            return Err("aggregation over the result of an aggregate or window function".into());
         }
         for key in &groups {
             if !is_key(key) {
-                return Err(format!("groups by {}", key.ty()));
+                return Err(format!("grouping by a value of type {}", key.ty()));
             }
         }
         self.columns.clone_from(&groups);
@@ -136,13 +136,13 @@ impl QueryBlock {
 
     fn window(mut self, window: &Window) -> Result<QueryBlock, Reason> {
         if self.grouped() {
-            return Err("windows over groups".into());
+            return Err("window function over the result of an aggregate".into());
         }
         let scope = Scope { schema: window.input.schema(), columns: &self.columns };
         let values = window.window_expr.iter().map(|e| scope.window(e)).collect::<Result<Vec<_>, _>>()?;
         for value in &values {
             if value.children().into_iter().any(SiteExpr::has_window) {
-                return Err("windows over what windows gave".into());
+                return Err("nested window functions".into());
             }
         }
         self.columns.extend(values);
@@ -151,16 +151,16 @@ impl QueryBlock {
 
     fn join(mut self, right: QueryBlock, join: &Join) -> Result<QueryBlock, Reason> {
         if self.site != right.site {
-            return Err("a join of several sites".into());
+            return Err("join across sites".into());
         }
         if self.grouped() || right.grouped() {
-            return Err("a join of groups".into());
+            return Err("join with the result of an aggregate".into());
         }
         if self.windowed() || right.windowed() {
-            return Err("a join of what windows gave".into());
+            return Err("join with the result of a window function".into());
         }
         if join.null_equality != NullEquality::NullEqualsNothing {
-            return Err("a join that finds NULLs equal".into());
+            return Err("join that treats NULLs as equal".into());
         }
         let shift = self.query.sources.len();
         let shifted = |e: &SiteExpr| shift_sources(e, shift);
@@ -191,12 +191,12 @@ impl QueryBlock {
             JoinType::Left => {
                 let plain = columns[self.columns.len()..].iter().all(|c| matches!(c, SiteExpr::Column { .. }));
                 if right.query.sources.len() > 1 || !plain {
-                    return Err("an outer join of more than a table".into());
+                    return Err("outer join whose nullable side is not a plain table".into());
                 }
                 on.extend(right.query.filter.iter().map(shifted));
                 SourceJoin::Left(on)
             }
-            other => return Err(format!("a {other} join")),
+            other => return Err(format!("{other} join")),
         };
         let mut first = Some(first);
         for source in right.query.sources {
@@ -250,7 +250,7 @@ impl QueryBlock {
         for (at, (expr, field)) in self.columns.into_iter().zip(schema.fields()).enumerate() {
             let ty = match &expr {
                 SiteExpr::Column { ty, .. } => ty.clone(),
-                _ => SqlType::of_field(field).ok_or_else(|| format!("values of {}", field.data_type()))?,
+                _ => SqlType::of_field(field).ok_or_else(|| format!("value of type {}", field.data_type()))?,
             };
             self.query.outputs.push(Output { expr, name: format!("c{at}"), ty, nullable: true });
         }

@@ -97,7 +97,8 @@ fn plan(
     }
     translator.mark_computed("window", &windows);
     if !query.order.is_empty() {
-        // Bypass the builder, which mistakes a sort key that is also a condition for a column.
+        // Bypass the builder, which misresolves a sort key as a column if the same expression also appears in a
+        // condition.
         let sort = Sort { expr: translator.order(&query.order)?, input: Arc::new(plan.build()?), fetch: None };
         plan = LogicalPlanBuilder::from(LogicalPlan::Sort(sort));
     }
@@ -296,7 +297,7 @@ impl ReplicaProvider {
 
 impl fmt::Debug for ReplicaProvider {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Copies").field("table", &self.table().name).finish_non_exhaustive()
+        f.debug_struct("ReplicaProvider").field("table", &self.table().name).finish_non_exhaustive()
     }
 }
 

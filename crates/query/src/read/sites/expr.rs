@@ -102,7 +102,7 @@ impl Scope<'_> {
             Expr::Like(Like { negated, expr: value, pattern, escape_char: None, case_insensitive: false }) => {
                 let (value, pattern) = (boxed(value)?, boxed(pattern)?);
                 if !is_text(&value.ty()) || !is_text(&pattern.ty()) {
-                    return Err(format!("LIKE on {}", value.ty()));
+                    return Err(format!("LIKE on type {}", value.ty()));
                 }
                 let like = SiteExpr::Like(value, pattern);
                 if *negated { SiteExpr::Not(Box::new(like)) } else { like }
@@ -110,7 +110,7 @@ impl Scope<'_> {
             Expr::Case(case) => self.case(case, expr)?,
             Expr::Cast(Cast { expr: inner, field }) => {
                 let value = self.expr(inner)?;
-                let ty = SqlType::of_field(field).ok_or_else(|| format!("a cast to {}", field.data_type()))?;
+                let ty = SqlType::of_field(field).ok_or_else(|| format!("cast to {}", field.data_type()))?;
                 widening_cast(value, ty)?
             }
             Expr::ScalarFunction(call) => {
@@ -126,14 +126,14 @@ impl Scope<'_> {
                         let args = args.iter().map(|a| self.expr(a)).collect::<Result<Vec<_>, _>>()?;
                         let ty = self.ty(expr)?;
                         if args.iter().any(|a| a.ty().arrow() != ty.arrow()) {
-                            return Err("coalesce of several types".into());
+                            return Err("coalesce with mixed argument types".into());
                         }
                         SiteExpr::Coalesce(args, ty)
                     }
-                    (_, name, _) => return Err(format!("function {name} is computed here")),
+                    (_, name, _) => return Err(format!("function {name}")),
                 }
             }
-            other => return Err(format!("{} is computed here", other.variant_name())),
+            other => return Err(format!("{} expression", other.variant_name())),
         })
     }
 
@@ -150,7 +150,7 @@ impl Scope<'_> {
             Operator::LtEq => Comparison::LessOrEqual,
             Operator::Gt => Comparison::Greater,
             Operator::GtEq => Comparison::GreaterOrEqual,
-            op => return Err(format!("operator {op} is computed here")),
+            op => return Err(format!("operator {op}")),
         };
         compare(comparison, self.expr(left)?, self.expr(right)?)
     }
@@ -160,10 +160,10 @@ impl Scope<'_> {
         let exact = |ty: &SqlType| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Numeric(_));
         // Engines round timestamps, intervals and floating-point numbers differently.
         if !exact(&left.ty()) || !exact(&right.ty()) || !exact(&ty) {
-            return Err(format!("arithmetic on {} and {}", left.ty(), right.ty()));
+            return Err(format!("arithmetic on types {} and {}", left.ty(), right.ty()));
         }
         if left.ty().arrow() != right.ty().arrow() && !matches!(ty, SqlType::Numeric(_)) {
-            return Err("arithmetic on several types".into());
+            return Err("arithmetic on mixed types".into());
         }
         Ok(SiteExpr::Arithmetic(op_kind, Box::new(left), Box::new(right), ty))
     }
@@ -172,9 +172,9 @@ impl Scope<'_> {
         let ty = self.ty(whole)?;
         let of_type = |value: SiteExpr| {
             if crate::pg::origins::is_keyed_text(&value.ty()) {
-                return Err(format!("CASE of {}", value.ty()));
+                return Err(format!("CASE with a result of type {}", value.ty()));
             }
-            if value.ty().arrow() == ty.arrow() { Ok(value) } else { Err("CASE of several types".to_owned()) }
+            if value.ty().arrow() == ty.arrow() { Ok(value) } else { Err("CASE with mixed result types".to_owned()) }
         };
         let operand = case.expr.as_deref().map(|e| self.expr(e)).transpose()?;
         let mut branches = vec![];
@@ -192,13 +192,13 @@ impl Scope<'_> {
 
     fn ty(&self, expr: &Expr) -> Result<SqlType, Reason> {
         let field = expr.to_field(self.schema).map_err(|e| e.to_string())?.1;
-        SqlType::of_field(&field).ok_or_else(|| format!("values of {}", field.data_type()))
+        SqlType::of_field(&field).ok_or_else(|| format!("value of type {}", field.data_type()))
     }
 
     /// Translates an aggregate call.
     pub(super) fn aggregate(&self, expr: &Expr) -> Result<SiteExpr, Reason> {
         let Expr::AggregateFunction(AggregateFunction { func, params }) = unaliased(expr) else {
-            return Err("an aggregate of another form".into());
+            return Err("unsupported form of aggregate call".into());
         };
         if params.filter.is_some() || !params.order_by.is_empty() || params.null_treatment.is_some() {
             return Err(format!("{} with FILTER, ORDER BY or IGNORE NULLS", func.name()));
@@ -215,11 +215,11 @@ impl Scope<'_> {
         args: &[Expr],
         distinct: bool,
     ) -> Result<(Aggregate, Option<Box<SiteExpr>>), Reason> {
-        let function = aggregate_by_name(name).ok_or_else(|| format!("{name} is computed here"))?;
+        let function = aggregate_by_name(name).ok_or_else(|| format!("aggregate function {name}"))?;
         let argument = match (function, args) {
             (Aggregate::Count, [Expr::Literal(value, _)]) if !value.is_null() && !distinct => None,
             (_, [argument]) => Some(self.expr(argument)?),
-            _ => return Err(format!("{name} of several values")),
+            _ => return Err(format!("{name} with several arguments")),
         };
         let supported = match (function, argument.as_ref().map(SiteExpr::ty)) {
             (_, None) => true,
@@ -232,7 +232,7 @@ impl Scope<'_> {
             (Aggregate::Every | Aggregate::Any, Some(ty)) => ty == SqlType::Bool,
         };
         if !supported {
-            return Err(format!("{name} of this type"));
+            return Err(format!("{name} with this argument type"));
         }
         let argument = match (function, argument) {
             // An integer argument does not need its cast to numeric.
@@ -248,22 +248,26 @@ impl Scope<'_> {
 
     /// Translates a window function call.
     pub(super) fn window(&self, expr: &Expr) -> Result<SiteExpr, Reason> {
-        let Expr::WindowFunction(call) = unaliased(expr) else { return Err("a window of another form".into()) };
+        let Expr::WindowFunction(call) = unaliased(expr) else {
+            return Err("unsupported form of window function call".into());
+        };
         let (name, params) = (call.fun.name(), &call.params);
         if params.filter.is_some() || params.null_treatment.is_some() || params.distinct {
             return Err(format!("{name} with FILTER, DISTINCT or IGNORE NULLS"));
         }
         let partition = params.partition_by.iter().map(|e| self.expr(e)).collect::<Result<Vec<_>, _>>()?;
         if let Some(key) = partition.iter().find(|key| !is_key(key)) {
-            return Err(format!("a partition by {}", key.ty()));
+            return Err(format!("window partitioning by a value of type {}", key.ty()));
         }
         let order = self.order(&params.order_by)?;
         let function = match name {
             "row_number" => WindowFunction::RowNumber,
-            "rank" | "dense_rank" if order.is_empty() => return Err(format!("{name} without an order")),
+            "rank" | "dense_rank" if order.is_empty() => return Err(format!("{name} over an unordered window")),
             "rank" => WindowFunction::Rank,
             "dense_rank" => WindowFunction::DenseRank,
-            _ if !is_default_frame(&params.window_frame, order.is_empty()) => return Err("a frame of its own".into()),
+            _ if !is_default_frame(&params.window_frame, order.is_empty()) => {
+                return Err("non-default window frame".into());
+            }
             _ => {
                 let (function, argument) = self.aggregate_parts(name, &params.args, false)?;
                 let exact = match (function, argument.as_ref().map(|a| a.ty())) {
@@ -276,7 +280,7 @@ impl Scope<'_> {
                     }
                 };
                 if !exact {
-                    return Err(format!("{name} of this type over a window"));
+                    return Err(format!("{name} as a window function with this argument type"));
                 }
                 WindowFunction::Aggregate(function, argument)
             }
@@ -290,7 +294,7 @@ impl Scope<'_> {
         for key in keys {
             let expr = self.expr(&key.expr)?;
             if !comparable(&expr.ty()) {
-                return Err(format!("an order by {}", expr.ty()));
+                return Err(format!("sorting by a value of type {}", expr.ty()));
             }
             if !matches!(expr, SiteExpr::Value(..)) {
                 order.push(SortKey { expr, descending: !key.asc, nulls_first: key.nulls_first });
@@ -342,15 +346,15 @@ fn value_field(value: &ScalarValue) -> datafusion::arrow::datatypes::Field {
 pub(super) fn constant(value: &ScalarValue, ty: Option<SqlType>) -> Result<SiteExpr, Reason> {
     let arrow_type = value.data_type();
     if arrow_type == DataType::Null {
-        return Err("a NULL of no type".into());
+        return Err("untyped NULL".into());
     }
-    let ty = ty.or_else(|| SqlType::of_arrow(&arrow_type)).ok_or_else(|| format!("constants of {arrow_type}"))?;
+    let ty = ty.or_else(|| SqlType::of_arrow(&arrow_type)).ok_or_else(|| format!("constant of type {arrow_type}"))?;
     // Drop the fractional-seconds precision, so that the site does not round the constant.
     let ty = ty.without_second_digits();
     let array = value.to_array().map_err(|e| e.to_string())?;
     let value = rows::value_at(&array, 0, &ty).map_err(|e| e.to_string())?;
     if matches!(value, Value::Float4(_) | Value::Float8(_)) && !is_finite(&value) {
-        return Err("infinities".into());
+        return Err("infinite or NaN constant".into());
     }
     Ok(SiteExpr::Value(ty, value))
 }
@@ -381,14 +385,18 @@ pub(super) fn is_in(left: SiteExpr, list: Vec<SiteExpr>) -> Result<SiteExpr, Rea
 fn coerce_operand(other_operand: &SiteExpr, expr: SiteExpr) -> Result<SiteExpr, Reason> {
     let (one, other) = (other_operand.ty(), expr.ty());
     if !comparable(&one) || !comparable(&other) {
-        return Err(format!("comparisons of {one} and {other}"));
+        return Err(format!("comparison of types {one} and {other}"));
     }
     if let (SqlType::Uuid, SiteExpr::Value(SqlType::Text, value)) = (&one, &expr) {
         return Ok(SiteExpr::Value(SqlType::Uuid, value.clone()));
     }
     let alike = one.arrow() == other.arrow() && (one == SqlType::Uuid) == (other == SqlType::Uuid);
     let exact = |ty: &SqlType| is_number(ty) && !matches!(ty, SqlType::Float4 | SqlType::Float8);
-    if alike || (exact(&one) && exact(&other)) { Ok(expr) } else { Err(format!("comparisons of {one} and {other}")) }
+    if alike || (exact(&one) && exact(&other)) {
+        Ok(expr)
+    } else {
+        Err(format!("comparison of types {one} and {other}"))
+    }
 }
 
 /// Translates a cast. Only lossless, widening casts are accepted.
@@ -412,5 +420,5 @@ fn widening_cast(value: SiteExpr, to: SqlType) -> Result<SiteExpr, Reason> {
         (SqlType::Float4, SqlType::Float8) => true,
         _ => false,
     };
-    if wider { Ok(SiteExpr::Widen(Box::new(value), to)) } else { Err(format!("a cast of {from} to {to}")) }
+    if wider { Ok(SiteExpr::Widen(Box::new(value), to)) } else { Err(format!("cast from {from} to {to}")) }
 }

@@ -1,10 +1,10 @@
 //! Pushdown to sites: each part of a localized plan that one site can compute becomes a single statement for that site.
 //!
 //! After localization, each scan at a site that accepts queries becomes its own branch in a union with the scans of the
-//! other fragments. The operators above are pushed into the union's branches ([`spread`]). Each maximal subtree over
-//! one site then becomes a [`SiteQuery`] ([`block`]), if the site accepts it. External databases run it in their SQL
-//! dialect. Embedded sites on other nodes run it in that node's engine ([`execute`]). This node's embedded sites need no
-//! pushdown, because their rows are local.
+//! other fragments. The operators above are pushed into the union's branches ([`union_pushdown`]). Each maximal subtree
+//! over one site then becomes a [`SiteQuery`] ([`block`]), if the site accepts it. External databases run it in their
+//! SQL dialect. Embedded sites on other nodes run it in that node's engine ([`execute`]). This node's embedded sites
+//! need no pushdown, because their rows are local.
 //!
 //! Invariant: the plan returns the same rows. An operation that a site might evaluate differently stays in the engine,
 //! and EXPLAIN shows the reason.
@@ -135,7 +135,8 @@ impl SitePushdown<'_> {
         AccessPath::choose(table, &predicate::domains(table, &scan.filters), rows).equality_columns > 0
     }
 
-    /// Replaces eligible subtrees with site queries. `above` is the reason why the parent node was not pushed down.
+    /// Replaces eligible subtrees with site queries. The last argument is the reason why the parent node was not pushed
+    /// down.
     fn convert(&self, node: LogicalPlan, above: Option<Reason>) -> Result<LogicalPlan> {
         let mut blocker = match QueryBlock::from_plan(&node) {
             Ok(block) => match self.scan(block, &node, above.clone())? {
@@ -146,7 +147,7 @@ impl SitePushdown<'_> {
         };
         match &node {
             LogicalPlan::Sort(sort) => {
-                blocker = "the order is made here".into();
+                blocker = "sorting".into();
                 if let Ok(mut block) = QueryBlock::from_plan(&sort.input)
                     && block.sort(sort.input.schema(), &sort.expr, sort.fetch).is_ok()
                 {

@@ -241,7 +241,7 @@ impl DisplayAs for SiteQueryExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "SiteQuery: {}: {}", self.request.name, self.request.statement)?;
         if let Some(note) = &self.request.note {
-            write!(f, " (not more: {note})")?;
+            write!(f, " (not pushed down: {note})")?;
         }
         if self.filters.is_empty() { Ok(()) } else { write!(f, ", semijoin=[{}]", format_filters(&self.filters)) }
     }

@@ -1,14 +1,14 @@
 //! Small plans: a fast path for queries that read few rows from local sites. They are compiled once and run without the
 //! planner.
 //!
-//! DataFusion's physical plans embed their parameters, fragments and state, so they must be rebuilt for each execution.
-//! That takes many times longer than reading twenty rows. A small plan uses the same expressions and aggregate
-//! functions, but simple operators that each process one batch. It chooses fragments, access paths and join order at
-//! run time.
+//! On the general path, DataFusion builds a physical plan. Such plans embed their parameters, fragments and state, so
+//! they must be rebuilt for each execution. That takes many times longer than reading twenty rows. A small plan uses
+//! the same expressions and aggregate functions, but simple operators that each process one batch. It chooses
+//! fragments, access paths and join order at run time.
 //!
 //! Invariant: a run either returns the query's result or falls back, and has no side effects. It falls back if it
-//! exceeds [`MAX_RUN_ROWS`], [`MAX_RUN_BYTES`] or [`MAX_RUN_TIME`], or if an expression fails. The query then runs on the general path, in the
-//! same snapshot.
+//! exceeds [`MAX_RUN_ROWS`], [`MAX_RUN_BYTES`] or [`MAX_RUN_TIME`], or if an expression fails. The query then runs on
+//! the general path, in the same snapshot.
 
 mod compile;
 mod formula;

@@ -38,7 +38,7 @@ pub(super) enum Operator {
 pub(super) struct RowHints {
     /// Only rows that have one of the given non-NULL values in each listed column are needed.
     pub(super) values: Vec<(usize, ArrayRef)>,
-    /// Probably only the first rows in some order are needed.
+    /// Set if the consumer probably needs only the first rows in some order.
     pub(super) first: Option<TopK>,
 }
 
@@ -86,7 +86,8 @@ pub(super) fn take(rows: &RecordBatch, positions: &UInt32Array) -> RunResult<Rec
 }
 
 impl Node {
-    /// Estimates how many rows must be read before any can be used for a lookup.
+    /// Estimates the cost of reading this node first in a join: the number of rows to read before the other side can be
+    /// looked up.
     pub(super) fn cost(&self, run: &RunContext<'_>, hints: &RowHints) -> RunResult<u64> {
         match &*self.operator {
             Operator::OneRow => Ok(1),

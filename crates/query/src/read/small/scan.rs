@@ -19,7 +19,7 @@ use std::cmp::Ordering;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Assumed number of join matches per row. Starting a join with a full scan means looking up all of them.
+/// Assumed number of join matches per row. If a join starts with a full scan, it must look up the matches of every row.
 const ASSUMED_MATCHES_PER_ROW: u64 = 16;
 
 pub(super) struct Scan {
@@ -35,14 +35,14 @@ pub(super) struct Scan {
 struct ScanChoice<'w> {
     fragments: Vec<usize>,
     access: AccessPath,
-    /// Set if the first rows of each range are the requested ones. The flag is true if the ranges must be read
+    /// Set if the access path returns rows in the requested top-k order. The flag is true if the ranges must be read
     /// backwards.
     first: Option<(&'w TopK, bool)>,
     /// The estimated number of rows to read.
     rows: u64,
 }
 
-/// Returns true if the store and Arrow agree on equality and ordering for this type.
+/// Returns true if the storage engine and Arrow agree on equality and ordering for this type.
 fn has_consistent_ordering(ty: &SqlType) -> bool {
     use SqlType::{Bool, Date, Int2, Int4, Int8, Numeric, Text, Timestamp, TimestampTz, Uuid, Varchar};
     matches!(
@@ -158,8 +158,8 @@ impl Scan {
         if batch.num_rows() == first.rows || first.order.is_empty() {
             return Ok(Rows { batch: batch.slice(0, first.rows), is_truncated: true });
         }
-        // An unread row of one range may sort before a row read from another range, but not before the overall first
-        // rows.
+        // Merge the ranges and keep only the top k rows. An unread row of one range may sort before a row read from
+        // another range, but not before the overall top k.
         let column =
             |&(at, options): &(usize, _)| SortColumn { values: batch.column(at).clone(), options: Some(options) };
         let positions = lexsort_to_indices(&first.order.iter().map(column).collect::<Vec<_>>(), Some(first.rows))?;

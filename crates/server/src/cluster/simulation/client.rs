@@ -239,7 +239,7 @@ async fn check_totals(node: u16, availability: AvailabilityWatch, ledger: Arc<Le
             Err(error) => ledger.set_node_status(node, error),
         }
         if ledger.phase() == Phase::Recovery {
-            match settled(&mut client, &ledger).await {
+            match check_recovered(&mut client, &ledger).await {
                 Ok(()) => {
                     ledger.0.lock().settled.insert(node);
                     return ledger.set_node_status(node, "healthy");
@@ -251,7 +251,7 @@ async fn check_totals(node: u16, availability: AvailabilityWatch, ledger: Arc<Le
 }
 
 /// Fails while the cluster is still recovering. Once it has recovered, compares the data with the ledger.
-async fn settled(client: &mut Client, ledger: &Ledger) -> Result<()> {
+async fn check_recovered(client: &mut Client, ledger: &Ledger) -> Result<()> {
     let waits =
         "SELECT (SELECT count(*) FROM atoll.in_doubt) + (SELECT count(*) FROM atoll.replicas WHERE state <> 'serving')";
     let waiting = client.number(waits).await?;

@@ -167,7 +167,7 @@ fn simulate(seed: u64) -> Result<usize, String> {
         let down = Duration::from_millis(rng.between(0, 3000));
         until(&mut sim, &seen, "the restart", |_, elapsed| elapsed >= down)?;
         sim.bounce(name(victim));
-        // A founder with an empty disk must hear from its cluster first, so the fault begins after a moment.
+        // A founder with an empty disk must first be contacted by its cluster, so delay the fault.
         until(&mut sim, &seen, "the fault", |_, elapsed| elapsed >= Duration::from_secs(1))?;
         let (fault, lasts) = (Fault::random(&mut rng), Duration::from_millis(rng.between(50, 4000)));
         tracing::info!("for {lasts:?}, {fault}");
@@ -184,7 +184,7 @@ fn simulate(seed: u64) -> Result<usize, String> {
 fn lost_and_restored_disks_lose_no_rows() -> Result<(), String> {
     let campaign = Campaign {
         package: "atoll-server",
-        target: "--bin atoll",
+        target: "--lib",
         test: "cluster::simulation::disks::lost_and_restored_disks_lose_no_rows",
         regressions: include_str!("regressions.txt"),
         seconds: 20,

@@ -205,8 +205,8 @@ fn run_with_logs<T: Send + 'static>(
 fn money_is_neither_lost_nor_made() -> Result<(), String> {
     let campaign = Campaign {
         package: "atoll-server",
-        target: "--bin atoll",
-        test: "cluster::simulation::money_is_neither_lost_nor_made",
+        target: "--lib",
+        test: "cluster::simulation::transfers_preserve_total_balance",
         regressions: include_str!("regressions.txt"),
         seconds: 20,
     };

@@ -70,8 +70,8 @@ impl Listener for SimulatedListener {
     }
 }
 
-/// Simulates a crash when dropped. It breaks the reference cycles that would keep the store open, because the next
-/// incarnation has to open it.
+/// A guard that simulates a crash when dropped. Dropping it also breaks the reference cycles that would keep the store
+/// open, because the next incarnation must open the store.
 struct Process(Member);
 
 impl Drop for Process {

@@ -1,10 +1,10 @@
-//! Lock escalation. Once a load holds too many locks, further ones are recorded only as the key range that contains
-//! them.
+//! Lock escalation. Once a bulk load holds too many locks, further ones are recorded only as the key range that
+//! contains them.
 //!
 //! Invariant: a range grants its owner nothing, because it may cover keys that others hold. The owner still requests
 //! each key, and the range grows with each grant. The range prevents other transactions from acquiring a conflicting
-//! lock on any key within it. They wait on a lock that represents the owner's transaction ([`OWNER_SPACE`]), so timeouts and
-//! deadlock detection work as for any other wait.
+//! lock on any key within it. They wait on a lock that represents the owner's transaction ([`OWNER_SPACE`]), so
+//! timeouts and deadlock detection work as for any other wait.
 
 use super::{Holder, LockMode};
 use fjall::Slice;

@@ -56,8 +56,8 @@ impl LeaderlessReplica {
                 clock.raise(Clock::BASE, 1);
             }
             self.put_replica_state(&txn, &state)?;
-            // Log an empty entry to give this site a position. Other replicas use the position to detect a lost disk,
-            // even if no client has written here.
+            // Log an empty entry so that this site has a log position even if no client has written to it. Other
+            // replicas use the position to detect that the site has lost its disk.
             self.log_local_change(&txn, TransferItemKind::Loss, &[])?;
         }
         txn.commit().await.map(|_| true)

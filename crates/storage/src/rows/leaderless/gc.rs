@@ -1,7 +1,7 @@
 //! Garbage collection for a replica: truncates the log, purges tombstones and expired records, or clears all data.
 //!
 //! Invariant: data is deleted in or after the commit that records the deletion in the replica state. Only the commit
-//! that marks a replica void must be durable.
+//! that marks a replica invalid ([`ReplicaRole::Void`]) must be durable.
 
 use super::merge::MERGE_LOCK_TIMEOUT;
 use super::{BASE_CHECKED, EncodedVersion, LOG, LeaderlessReplica, ROWS, TOMBSTONES, TRUST, VERSIONS};
@@ -107,14 +107,11 @@ impl LeaderlessReplica {
         txn.commit().await.map(drop)
     }
 
-    /// Marks the replica void and empties it, before it is rebuilt from a replica whose clock is `source`. Local writes
-    /// that the source has not received are recorded as lost updates.
-    ///
-    /// # Errors
-    /// Fails if the write fails.
+    /// Marks the replica invalid and empties it, before it is rebuilt from a replica whose clock is `source`. Local
+    /// writes that the source has not received are recorded as lost updates.
     pub async fn clear(&self, source: &Clock) -> Result<()> {
         self.mark_void().await?;
-        // Wait for transactions that wrote to the replica before it became void.
+        // Wait for transactions that wrote to the replica before it was marked invalid.
         self.lock_replica(&begin(&self.store), LockMode::Exclusive, LockWait::Timeout(MERGE_LOCK_TIMEOUT)).await?;
         let view = self.view();
         let mut unsent = self.scan_log(&view, self.site, source.get(self.site) + 1, u64::MAX, false).peekable();
@@ -149,10 +146,7 @@ impl LeaderlessReplica {
         txn.commit().await.map(drop)
     }
 
-    /// Deletes all data of a stand-in replica.
-    ///
-    /// # Errors
-    /// Fails if the write fails.
+    /// Deletes all data of a stand-in replica, which only holds writes for hinted handoff.
     pub async fn discard(&self) -> Result<()> {
         self.mark_void().await?;
         self.store.purge(&self.space, &self.fragment.to_be_bytes(), 0).await?;

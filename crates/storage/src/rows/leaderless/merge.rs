@@ -120,8 +120,8 @@ impl LeaderlessReplica {
         let new = version.visible_row(rules);
         self.put_version(txn, &item.key, before, &version, new.is_some())?;
         self.replace_visible_row(txn, old, new).await?;
-        // Only serving replicas record lost updates. They also detect any that a stand-in or a new replica would
-        // detect.
+        // Only replicas that serve reads record lost updates. They detect every lost update that a stand-in or a new
+        // replica would detect.
         for loss in version.losses(rules).iter().filter(|_| matches!(role, ReplicaRole::Untouched | ReplicaRole::Whole))
         {
             if let Some(key) = self.record_lost_update(txn, &item.key, loss)? {
@@ -132,8 +132,8 @@ impl LeaderlessReplica {
     }
 
     /// Records a lost update of a row. If the record is new, returns its key:
-    /// `[stamp][site][hash of the row key and the columns]`. If the same write later loses more columns, it gets a
-    /// separate record, so records are immutable.
+    /// `[stamp][site][hash of the row key and the columns]`. Records are immutable: if more columns of the same write
+    /// are overwritten later, a separate record is written.
     pub(super) fn record_lost_update(&self, txn: &Txn, row: &[u8], loss: &DiscardedWrite) -> Result<Option<Vec<u8>>> {
         let columns: Vec<&String> = loss.lost.iter().flatten().map(|(column, _)| column).collect();
         let hash = xxhash_rust::xxh3::xxh3_64(&encode(&(row, columns))?).to_be_bytes();

@@ -108,8 +108,8 @@ impl LeaderlessReplica {
         let stored =
             view.get(&self.key(SHAPE, &[]))?.map(|stored| decode::<SchemaFingerprint>(stored.payload())).transpose()?;
         let fits = match stored {
-            // A replica restored from a backup has missed later schema changes. Recovering the replica deletes the
-            // outdated record.
+            // A replica restored from a backup has missed later schema changes. Recovery deletes its outdated
+            // fingerprint.
             Some(stored) if stored != own => {
                 stored.precedes(own) && self.replica_state_in(view)?.role == ReplicaRole::Void
             }
@@ -122,7 +122,7 @@ impl LeaderlessReplica {
         Err(Error::new(ErrorKind::SerializationFailure, message))
     }
 
-    /// Deletes the shape record if the table definition changed after the store's backup was taken.
+    /// Deletes the stored schema fingerprint if the table definition changed after the store's backup was taken.
     fn delete_outdated_shape(&self, txn: &Txn) -> Result<()> {
         let key = self.key(SHAPE, &[]);
         let stored =
@@ -153,7 +153,7 @@ impl LeaderlessReplica {
     }
 
     fn put_replica_state(&self, txn: &Txn, state: &ReplicaProgress) -> Result<()> {
-        // Advance the fragment version, which invalidates cached copies of the replica state.
+        // Count an empty change to advance the fragment version, which invalidates the cached replica state.
         txn.count(&self.space, self.fragment, 0, 0);
         txn.put(&self.space, &self.key(REPLICA_STATE, &[]), &encode(state)?)
     }
@@ -295,7 +295,7 @@ fn decode_replica_state(stored: Option<StoredValue>) -> Result<ReplicaProgress> 
 
 /// Parses a log key into its position, kind and item key.
 fn parse_log_key(key: &[u8]) -> Result<(u64, TransferItemKind, &[u8])> {
-    let corrupt_entry = || corrupt("log entry");
+    let corrupt_entry = || corrupt("invalid log entry");
     let position = key
         .get(LOG_POSITION_OFFSET..LOG_KIND_OFFSET)
         .and_then(|bytes| bytes.try_into().ok())
@@ -317,7 +317,7 @@ fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
-    postcard::from_bytes(bytes).map_err(|_| corrupt("leaderless table metadata"))
+    postcard::from_bytes(bytes).map_err(|_| corrupt("invalid leaderless table metadata"))
 }
 
 fn wall_clock() -> u64 {

@@ -2,8 +2,8 @@
 //!
 //! Each site that executes a request on a fragment writes a record with the key `[ID length: u8][ID][fragment][site]`.
 //! Records replicate like rows. A site rejects an ID for which it has a record. If two sites execute the same request
-//! independently, they detect the duplicate when they exchange records. The site with the later dot then undoes its own
-//! increments.
+//! independently, they detect the duplicate when they exchange records. The site whose write has the later [`Dot`]
+//! (timestamp and site ID) then undoes its own counter increments.
 //!
 //! Invariant: a record is written, and its increments are undone, under the lock on its request ID. The increments are
 //! undone in the same commit that removes them from the record.
@@ -30,7 +30,7 @@ const REQUEST_LOCK_INDEX: u16 = 0xFFFF;
 /// Length of the part of a record key that follows the request ID.
 const KEY_SUFFIX_LEN: usize = 8;
 
-/// Increments, each with the key of its row.
+/// Counter increments, each with the key of its row.
 pub(super) type Increments = Vec<(Vec<u8>, Increment)>;
 
 #[derive(Serialize, Deserialize)]
@@ -77,14 +77,12 @@ impl LeaderlessReplica {
         Ok(page)
     }
 
-    /// Durably records requests of another fragment as this fragment's, so that they also follow it when it moves.
-    ///
-    /// # Errors
-    /// Fails if the write fails.
+    /// Durably copies another fragment's request records to this fragment, so that they are transferred with its
+    /// replicas.
     pub async fn inherit_requests(&self, records: &[RequestRecord]) -> Result<()> {
         let txn = self.store.begin(TxnOptions::default());
         for RequestRecord { key, recorded_at } in records {
-            let id = key.split_last_chunk::<KEY_SUFFIX_LEN>().ok_or_else(|| corrupt("request key"))?.0;
+            let id = key.split_last_chunk::<KEY_SUFFIX_LEN>().ok_or_else(|| corrupt("invalid request key"))?.0;
             let key = [id, &self.fragment.to_be_bytes(), &INHERITED.0.to_be_bytes()].concat();
             let record = StoredRequest { dot: Dot { stamp: *recorded_at, site: INHERITED }, increments: vec![] };
             txn.put(&self.space, &self.record_key(TransferItemKind::Request, &key), &encode(&record)?)?;
@@ -128,7 +126,7 @@ impl LeaderlessReplica {
         key: &[u8],
         state: &[u8],
     ) -> Result<bool> {
-        let id = key.split_last_chunk::<KEY_SUFFIX_LEN>().ok_or_else(|| corrupt("request key"))?.0;
+        let id = key.split_last_chunk::<KEY_SUFFIX_LEN>().ok_or_else(|| corrupt("invalid request key"))?.0;
         if !txn.lock(self.codec.lock_namespace(REQUEST_LOCK_INDEX), id, LockMode::Exclusive, wait).await? {
             return Ok(false);
         }
@@ -143,8 +141,8 @@ impl LeaderlessReplica {
                     return Ok(false);
                 }
             }
-            // Skip this on a replica that is being rebuilt. The rows that it receives already include the undo that it
-            // performed before losing its data.
+            // Skip the undo on a replica that is being rebuilt. The replica performed the undo before it lost its data,
+            // so the rows that it receives already reflect it.
             for (row, increment) in local.increments.iter().filter(|_| role != ReplicaRole::Void) {
                 self.undo_increment(txn, row, increment).await?;
             }

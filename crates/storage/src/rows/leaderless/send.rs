@@ -39,7 +39,8 @@ impl LeaderlessReplica {
     /// Returns true if `remote_clock` includes a commit of this site that the site no longer has, which means that its
     /// disk was rolled back.
     ///
-    /// Comparing positions is not enough, because one new write puts the local position ahead again.
+    /// Comparing positions is not enough, because the first write after the rollback advances the local position past
+    /// the lost commits.
     ///
     /// # Errors
     /// Fails if the read fails.
@@ -82,7 +83,7 @@ impl LeaderlessReplica {
         )))
     }
 
-    /// Starts a transfer of all rows, even if the replica is void. Used when a fragment has no valid replica left.
+    /// Starts a transfer of all rows, even if the replica is invalid. Used when a fragment has no valid replica left.
     ///
     /// # Errors
     /// Fails if the read fails.

@@ -4,8 +4,8 @@
 //! store gets a new *stale mark*, and a replica is trusted only if its trust record contains that mark. The record is
 //! written when a replica is created or has caught up.
 //!
-//! Invariant: an untrusted replica is reported as [`ReplicaRole::Void`] outside the store. Its rows are retained until data
-//! from a valid replica replaces them.
+//! Invariant: an untrusted replica is reported as [`ReplicaRole::Void`] outside the store. Its rows are retained until
+//! data from a valid replica replaces them.
 
 use super::{LeaderlessReplica, REPLICA_STATE, TRUST, decode, decode_replica_state, encode};
 use crate::kv::{LockMode, LockWait, StoredValue, Txn, TxnOptions};
@@ -35,7 +35,7 @@ impl LeaderlessReplica {
         Err(Error::new(ErrorKind::SerializationFailure, message).hint("The transaction might succeed if retried."))
     }
 
-    /// Records, in the transaction that creates the replica, that the replica is newer than the stale mark.
+    /// Marks a new replica as trusted, in the transaction that creates it.
     ///
     /// # Errors
     /// Fails if the write fails.
@@ -46,7 +46,8 @@ impl LeaderlessReplica {
         // The replica appears stale until the commit is applied here. The lock prevents it from being cleared in the
         // meantime.
         self.lock_replica(txn, LockMode::Shared, wait).await?;
-        // A restored store may still hold an earlier replica of a fragment that now moves back.
+        // A restored store may still hold an old replica of a fragment that is now moving back to this site. That
+        // replica must not be trusted.
         match decode_replica_state(txn.latest(&self.space, &self.key(REPLICA_STATE, &[]))?)?.role {
             ReplicaRole::Untouched => self.put_trust(txn),
             ReplicaRole::Whole | ReplicaRole::StandIn | ReplicaRole::Void => Ok(()),
@@ -67,7 +68,7 @@ impl LeaderlessReplica {
             && !self.has_lost_commits(&source.clock)?)
     }
 
-    /// Marks a replica that has caught up as trusted. A replica that is void for another reason stays void.
+    /// Marks a replica that has caught up as trusted. A replica that is invalid for another reason stays invalid.
     ///
     /// # Errors
     /// Fails if the write fails.
@@ -118,13 +119,13 @@ impl LeaderlessReplica {
         if self.stale_mark == 0 {
             return Ok(());
         }
-        // Invalidate cached copies of the replica state.
+        // Invalidate the cached replica state.
         txn.count(&self.space, self.fragment, 0, 0);
         txn.put(&self.space, &self.key(TRUST, &[]), &encode(&self.stale_mark)?)
     }
 
-    /// Returns true if the catalog allocates no replica to this site. The site can then only be a stand-in, for which
-    /// old data is harmless.
+    /// Returns true if the catalog allocates no replica to this site. The site can then only be a stand-in, which is
+    /// never read, so old data is harmless.
     pub(super) fn is_unallocated(&self) -> bool {
         self.fragment_definition().is_some_and(|fragment| fragment.written_replicas().all(|site| site != self.site))
     }

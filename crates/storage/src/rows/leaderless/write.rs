@@ -1,7 +1,7 @@
 //! A transaction's writes to a replica of a leaderless table.
 //!
-//! Invariant: the stored row is derived from its new version and may differ from the input row: sets are sorted and
-//! there are no siblings.
+//! Invariant: the stored row is derived from its new version and may differ from the input row. Its sets are sorted,
+//! and it has no siblings (concurrent conflicting values).
 
 use super::requests::Increments;
 use super::{EncodedVersion, LOG, LeaderlessReplica, PriorRowState, VERSIONS, decode, scan_prefix};
@@ -11,8 +11,8 @@ use crate::rows::{Change, TableCodec};
 use atoll_model::leaderless::{Dot, ReplicaRole, TransferItemKind};
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 
-/// Maximum size of a row in bytes. The row's version must fit in one message, even with one sibling for each replica
-/// that may be partitioned.
+/// Maximum size of a row in bytes. The row's version must fit in one message, even if a network partition has produced
+/// one sibling per replica.
 const MAX_ROW_BYTES: usize = 4 << 20;
 
 /// Maximum size in bytes of the values of a key or index entry. The values of an index entry may come from different
@@ -53,7 +53,7 @@ impl LeaderlessReplica {
     ///
     /// # Errors
     /// Returns the errors of `apply`, `UniqueViolation` if the request was already executed, and `SiteUnavailable` if
-    /// the replica is void.
+    /// the replica is invalid.
     pub async fn write(&self, txn: &Txn, wait: LockWait, changes: Vec<Change>, request: Option<&str>) -> Result<()> {
         self.lock_replica(txn, LockMode::Shared, wait).await?;
         self.check_trusted(txn)?;
@@ -91,8 +91,8 @@ impl LeaderlessReplica {
         request.map_or(Ok(()), |request| self.record_request(txn, request, last, increments))
     }
 
-    /// Rewrites the rows that expose siblings, because the sibling data contains column names. Skips a void replica,
-    /// which will receive all rows again.
+    /// Rewrites the rows that expose siblings, because the sibling data contains column names. Skips an invalid
+    /// replica, which will receive all rows again.
     pub(super) async fn rewrite_sibling_rows(&self, txn: &Txn, wait: LockWait) -> Result<()> {
         self.lock_replica(txn, LockMode::Shared, wait).await?;
         if self.replica_state()?.0.role == ReplicaRole::Void {

@@ -1,7 +1,7 @@
 //! Records the outcomes of commits, for clients that did not receive the response.
 //!
-//! Invariant: once a commit has been reported as not received, it is rejected if it arrives later. That outcome is
-//! therefore as final as the others.
+//! Invariant: once a commit has been reported as not received, it is rejected if it arrives later. "Not received" is
+//! therefore a final outcome, like success and failure.
 //!
 //! Each incarnation numbers its commits in increasing order, using its own clock. The highest evicted number is
 //! recorded. A commit that may have been evicted has an unknown outcome and is not executed.

@@ -1,8 +1,8 @@
 //! Serves a node's embedded sites to other nodes.
 //!
-//! Invariants: the host durably admits an epoch before any request in it is executed. After that, no request of an
-//! older epoch is executed. Its streams are closed and their branches rolled back unless they are prepared. The same
-//! applies to a node incarnation that has ended, and to all other nodes while the server is
+//! Invariants: the host durably admits an epoch before any request in that epoch is executed. After that, no request of
+//! an older epoch is executed. The older epoch's streams are closed, and their branches are rolled back unless they are
+//! prepared. The same rules apply to a node incarnation that has ended, and to all other nodes while the server is
 //! [closed](SiteServer::close).
 
 mod commits;
@@ -34,7 +34,7 @@ use tokio::time::Instant;
 /// The owner of the sites that a [`SiteServer`] serves.
 #[dyn_async]
 pub trait SiteHost: Send + Sync {
-    /// Starts a query over replicas in this branch. The query sees the branch's state as of when this returns.
+    /// Starts a query over replicas in this branch. The query sees the branch's state at the time this method returns.
     ///
     /// # Errors
     /// The errors of [`Branch::query`].
@@ -71,17 +71,18 @@ struct Server {
     epoch: watch::Sender<u64>,
     /// Held while an epoch is being admitted.
     admission: tokio::sync::Mutex<()>,
-    /// The known incarnations. Requests from ended ones are rejected.
+    /// The live and ended incarnations. Requests from ended ones are rejected.
     incarnations: watch::Sender<Incarnations>,
-    /// The state up to which ended incarnations also have no operations in progress.
+    /// The last value of `incarnations` for which fencing has completed. Its ended incarnations have no operations in
+    /// progress.
     fenced: tokio::sync::Mutex<Incarnations>,
     /// True if requests from other nodes are rejected.
     closed: watch::Sender<bool>,
     started_at: Instant,
     /// The time of the last message on a stream from another node, in microseconds since `started_at`.
     last_used_micros: AtomicU64,
-    /// The time until which point reads are sent to the workers, in microseconds since `started_at`. Set after a slow read,
-    /// which probably went to disk.
+    /// The time until which point reads are sent to the workers, in microseconds since `started_at`. Set after a slow
+    /// read, which probably went to disk.
     offload_reads_until: AtomicU64,
 }
 
@@ -112,7 +113,7 @@ impl SiteServer {
     /// epoch.
     ///
     /// # Errors
-    /// `CoordinatorChanged` if a newer epoch has been admitted, which fences them too.
+    /// `CoordinatorChanged` if a newer epoch has been admitted, which also fences those incarnations.
     pub async fn fence_incarnations(&self, incarnations: &Incarnations, epoch: u64) -> Result<()> {
         self.0.fence_incarnations(incarnations, epoch).await
     }
@@ -122,11 +123,11 @@ impl SiteServer {
         self.0.incarnations.subscribe()
     }
 
-    /// Rejects all other nodes until the server is [reopened](SiteServer::open). `epoch` is the latest one known to
-    /// this node.
+    /// Rejects requests from all other nodes until the server is [reopened](SiteServer::open). `epoch` is the latest
+    /// epoch that this node has seen.
     ///
-    /// When this returns, other nodes' transactions have ended unless they are prepared. Returns the time at which
-    /// another node last used the sites, or `None` if none has.
+    /// When this method returns, other nodes' transactions have ended unless they are prepared. Returns the time at
+    /// which another node last used the sites, or `None` if no node has.
     ///
     /// # Errors
     /// `CoordinatorChanged` if the sites have been used in a newer epoch.
@@ -155,7 +156,7 @@ impl fmt::Debug for SiteServer {
 }
 
 impl Server {
-    /// Admits a request's epoch if it is new, and rejects it if it is outdated.
+    /// Admits a request's epoch if it is new, and rejects the request if its epoch is outdated.
     async fn admit(&self, epoch: u64) -> Result<()> {
         if epoch > *self.epoch.borrow() {
             let _guard = self.admission.lock().await;
@@ -217,7 +218,7 @@ impl Server {
         }
     }
 
-    /// Completes when the sender's epoch or incarnation has ended.
+    /// Waits until the sender's epoch or incarnation has ended.
     async fn wait_until_fenced(&self, SenderHeader { epoch, incarnation, .. }: SenderHeader) {
         let (mut epochs, mut incarnations) = (self.epoch.subscribe(), self.incarnations.subscribe());
         // These cannot fail, because `self` owns the senders.

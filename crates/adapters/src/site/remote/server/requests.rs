@@ -111,7 +111,7 @@ pub(super) async fn handle_site_request(
 /// requests, including heartbeats.
 const INLINE_READ_BUDGET_MICROS: u64 = 500;
 
-/// How long, in microseconds, point reads are sent to the workers after that limit was exceeded.
+/// How long, in microseconds, point reads are sent to the workers after `INLINE_READ_BUDGET_MICROS` was exceeded.
 const OFFLOAD_MICROS: u64 = 50_000;
 
 /// Reads committed rows in one snapshot, which is taken after all of them were requested.
@@ -149,8 +149,8 @@ async fn read_one(
     RowRequest { at, key, columns }: RowRequest<'static>,
 ) -> Result<Option<Row>> {
     // The read is its statement's only operation, so a failure here has no effects.
-    let at = server.definitions.replica(at).map_err(Error::before_any_effect)?;
-    let mut row = branch.get(&at, &key).await?;
+    let replica = server.definitions.replica(at).map_err(Error::before_any_effect)?;
+    let mut row = branch.get(&replica, &key).await?;
     for (position, value) in row.iter_mut().flatten().enumerate() {
         if !columns.has(position) {
             *value = Value::Null;
@@ -159,8 +159,8 @@ async fn read_one(
     Ok(row)
 }
 
-/// Runs `work` in a separate task, so that it completes even if the caller is cancelled. Deciding a transaction must
-/// not be interrupted.
+/// Runs `work` in a separate task, so that it completes even if the caller is cancelled. A commit, prepare or finish
+/// must not be interrupted.
 async fn run_to_completion<T: Send + 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
     tokio::spawn(work).await.unwrap_or_else(|panic| Err(panicked(&panic)))
 }

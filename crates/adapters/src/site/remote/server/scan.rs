@@ -45,7 +45,7 @@ impl Drop for ScanTask {
 /// The frames that a scan task has produced.
 pub(super) struct ScanChunk {
     pub(super) frames: Outbox,
-    /// The scan's request number, if these are its last frames.
+    /// The scan's request number, if these are the scan's last frames.
     pub(super) last_of: Option<u64>,
 }
 

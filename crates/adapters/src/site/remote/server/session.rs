@@ -1,10 +1,11 @@
 //! The server side of a branch's RPC stream.
 //!
-//! Commands are started in order. Most complete immediately, and their responses are sent together with those to the
-//! rest of the message. A command that has to wait for locks or the disk continues concurrently with later commands.
+//! Commands are started in order. Most complete immediately, and their responses are sent together with the responses
+//! to the other commands of the same message. A command that has to wait for locks or the disk continues concurrently
+//! with later commands.
 //!
-//! Invariant: when the stream ends for any reason, the branch and its pending calls are dropped, which rolls it back. A
-//! commit or prepare in progress completes first.
+//! Invariant: when the stream ends for any reason, the branch and its pending calls are dropped, which rolls the branch
+//! back. A commit or prepare in progress completes first.
 
 use super::Server;
 use super::requests::{self, ResponseBody};
@@ -40,7 +41,7 @@ pub(super) struct StreamSession {
     /// The client's epoch and incarnation.
     sender: SenderHeader,
     opening: StreamHeader,
-    /// Started by the first command that needs it.
+    /// The branch, which is started by the first command that needs it.
     branch: Option<Arc<dyn Branch>>,
     /// The branch's savepoint ids, indexed by the client's savepoint number.
     savepoints: Vec<u64>,
@@ -56,7 +57,7 @@ pub(super) struct StreamSession {
 }
 
 impl StreamSession {
-    /// Parses the first frame of a stream, and returns the rest of the message too.
+    /// Parses the first frame of a stream. Returns the sender's header, the new session and the rest of the message.
     pub(super) fn open(server: &Arc<Server>, mut message: Bytes) -> Result<(SenderHeader, StreamSession, Bytes)> {
         let first = Inbox::default()
             .frame(&mut message)?
@@ -130,9 +131,9 @@ impl StreamSession {
                 let mark = self.branch().await?.savepoint();
                 self.savepoints.push(mark);
             }
-            Command::RollbackTo(at) => {
+            Command::RollbackTo(index) => {
                 let branch = self.branch().await?;
-                if let Some(mark) = usize::try_from(at).ok().and_then(|at| self.savepoints.get(at)) {
+                if let Some(mark) = usize::try_from(index).ok().and_then(|index| self.savepoints.get(index)) {
                     branch.rollback_to(*mark);
                 }
             }
@@ -150,7 +151,7 @@ impl StreamSession {
             Command::Request(number, Request::Scan(at, request)) => {
                 let branch = self.branch().await?;
                 let size = request.batch_size;
-                let stream = self.server.definitions.replica(at).and_then(|at| branch.scan(&at, request));
+                let stream = self.server.definitions.replica(at).and_then(|replica| branch.scan(&replica, request));
                 if let Some(scan) = scan::begin(number, stream, size, &mut self.out, &self.batch_sender)? {
                     self.scans.insert(number, scan);
                 }

@@ -1,4 +1,4 @@
-//! The encoding of a table definition for nodes of version 2: its fields in order, without names.
+//! The encoding of a table definition for nodes of protocol version 2: its fields in order, without names.
 //!
 //! Invariant: these are exactly the fields that [`Table`] had in that version, in the same order. A replica needs none
 //! of the later fields.

@@ -52,7 +52,8 @@ fn wait_until_rebuilt(cluster: &Cluster) -> TestResult {
     })?)
 }
 
-/// Reads every table through every running node. A read may fail for a while, but must never be wrong.
+/// Checks every table's row count and sum through every running node. A read may fail for a while, but must never
+/// return a wrong result.
 fn expect_everywhere(cluster: &Cluster, count: &str, sum: &str) -> TestResult {
     for id in (1..=cluster.size()).filter(|id| cluster.node(*id).is_running()) {
         for (table, _) in TABLES {
@@ -105,8 +106,8 @@ fn empty_nodes_rejoin_after_a_long_absence() -> TestResult {
     let mut client = connect(cluster.node(1));
     create(&mut client, "t", "replicas = 2, replication = 'all'");
     insert(&mut client, "t", 1, 100);
-    // Node 3 was started with `--join` and node 4 with `--spare`. The pause lasts until after the last comparison of
-    // high-water marks.
+    // Node 3 was started with `--join` and node 4 with `--spare`. Each stays down until the last comparison of
+    // high-water marks has expired.
     for id in [3, 4] {
         cluster.kill(id);
         cluster.replace_disk(id, None)?;
@@ -150,7 +151,7 @@ fn rejects_clone_of_running_node() -> TestResult {
     cluster.stop(3)?;
     let copy = cluster.copy_disk(3)?;
     cluster.restart(3)?;
-    // The copy starts at another address.
+    // Start a clone of node 3's data directory at another address.
     (1..=3).for_each(|id| other.kill(id));
     other.replace_disk(3, Some(&copy))?;
     other.launch(3)?;
@@ -202,8 +203,9 @@ fn fragment_without_current_replica_fails_until_loss_is_accepted() -> TestResult
     run(&mut client, "UPDATE tied SET n = 2");
     // The replica of `pair` on node 2 misses one row, so node 3 has the only current replica.
     cluster.stop(2)?;
-    cluster.eventually("a write without node 2", |c| c.query("INSERT INTO pair VALUES (31, 1)").map(|_| true))?;
-    cluster.eventually("a write without node 2", |c| c.query("UPDATE tied SET n = 3").map(|_| true))?;
+    cluster
+        .eventually("a write succeeds without node 2", |c| c.query("INSERT INTO pair VALUES (31, 1)").map(|_| true))?;
+    cluster.eventually("a write succeeds without node 2", |c| c.query("UPDATE tied SET n = 3").map(|_| true))?;
     cluster.kill(3);
     cluster.replace_disk(3, Some(&copy))?;
     cluster.launch(2)?;
@@ -267,7 +269,7 @@ fn stale_node_does_not_vote_while_node_with_its_commits_is_down() -> TestResult 
     cluster.restart(3)?;
     wait_until_rebuilt(&cluster)?;
     cluster.stop(2)?;
-    cluster.eventually("a write without node 2", |c| c.query("UPDATE by_quorum SET n = 2").map(|_| true))?;
+    cluster.eventually("a write succeeds without node 2", |c| c.query("UPDATE by_quorum SET n = 2").map(|_| true))?;
     cluster.kill(1);
     cluster.kill(3);
     cluster.replace_disk(3, Some(&copy))?;
@@ -294,7 +296,7 @@ fn stale_majority_stops_when_up_to_date_node_returns() -> TestResult {
     cluster.stop(2)?;
     let copy = cluster.copy_disk(3)?;
     cluster.restart(3)?;
-    cluster.eventually("a write without node 2", |c| c.query("UPDATE t SET n = 2").map(|_| true))?;
+    cluster.eventually("a write succeeds without node 2", |c| c.query("UPDATE t SET n = 2").map(|_| true))?;
     cluster.stop(3)?;
     cluster.stop(1)?;
     cluster.replace_disk(3, Some(&copy))?;
@@ -302,14 +304,14 @@ fn stale_majority_stops_when_up_to_date_node_returns() -> TestResult {
     // No running node can detect that node 3 was restored to an older state.
     cluster.launch(2)?;
     cluster.restart(3)?;
-    cluster.eventually("a write without node 1", |c| c.query("UPDATE t SET n = 3").map(|_| true))?;
+    cluster.eventually("a write succeeds without node 1", |c| c.query("UPDATE t SET n = 3").map(|_| true))?;
     cluster.launch(1)?;
     for id in 1..=3 {
         wait_until_rejecting(&cluster, id, "node 3 has run with an outdated data directory")?;
     }
     assert!(!cluster.node(1).log_output().contains("runs transactions"), "{}", cluster.node(1).log_output());
 
-    // The operator keeps the history of nodes 2 and 3.
+    // The operator keeps the data of nodes 2 and 3, and discards that of node 1.
     (1..=3).try_for_each(|id| cluster.stop(id))?;
     cluster.replace_disk(1, None)?;
     (2..=3).try_for_each(|id| cluster.launch(id))?;
@@ -341,7 +343,7 @@ fn restores_whole_cluster_from_consistent_backups() -> TestResult {
     (1..=3).try_for_each(|id| cluster.stop(id))?;
     let copies = (1..=3).map(|id| cluster.copy_disk(id)).collect::<Result<Vec<_>, _>>()?;
     (1..=3).try_for_each(|id| cluster.launch(id))?;
-    cluster.eventually("a write", |client| client.query("DELETE FROM by_quorum").map(|_| true))?;
+    cluster.eventually("a write succeeds", |client| client.query("DELETE FROM by_quorum").map(|_| true))?;
     (1..=3).for_each(|id| cluster.kill(id));
 
     cluster.replace_disk(3, Some(&copies[1]))?;

@@ -1,5 +1,5 @@
-//! Node 3 is paused, then killed, and restarts while node 2 is down. It must get the writes that it missed from the
-//! nodes that are available.
+//! Node 3 is paused, then killed, and restarts while node 2 is down. Node 3 must fetch the writes that it missed from
+//! the nodes that are available.
 
 use super::scenarios::{PhaseSync, Scenario, run_scenarios};
 use super::{NODES, SharedCluster};
@@ -93,11 +93,11 @@ fn stand_ins(cluster: &SharedCluster, phases: &PhaseSync) {
         assert_eq!(rows(&mut cluster.run_once(id, sql).0, "SHOW atoll.last_write"), ["natural=1 hinted=1"], "{sql}");
     }
     cluster.await_rows(&[1, 2], COPIES, &["main,stand-in", "node2,natural", "node3,natural"]);
-    // Reads do not use the stand-in, which may lack the unchanged row.
+    // Reads do not use the stand-in replica on node 1, which may lack the unchanged row.
     assert_eq!(cluster.run(1, ALL), ["1,11", "3,3", "4,4"]);
 
     phases.wait_for(NODE_2_DOWN_NODE_3_UP);
-    // Of the running nodes, only the stand-in received these writes.
+    // Of the running nodes, only node 1's stand-in replica received these writes.
     cluster.await_rows(&[3, 1], ALL, &["1,11", "3,3", "4,4"]);
 
     phases.wait_for(ALL_NODES_UP);

@@ -24,7 +24,8 @@ struct CounterWorkload<'a> {
     cluster: &'a SharedCluster,
     /// A forwarder in front of each node.
     forwarders: [Forwarder; NODES.len()],
-    /// The number of increments that may have started so far. The limit reserves some increments for each fault.
+    /// The limit on the number of increments started so far. It is raised in steps, so that some increments remain for
+    /// each fault.
     allowed: AtomicUsize,
     begun: AtomicUsize,
     done: AtomicUsize,
@@ -74,7 +75,7 @@ impl CounterWorkload<'_> {
         }
     }
 
-    /// Allows `more` additional increments, injects a fault when half of them have completed, and waits for the rest.
+    /// Allows `count` additional increments, injects a fault when half of them have completed, and waits for the rest.
     fn run_with_fault(&self, more: usize, inject_fault: impl FnOnce()) {
         let before = self.allowed.fetch_add(more, SeqCst);
         self.await_done(before + more / 2);

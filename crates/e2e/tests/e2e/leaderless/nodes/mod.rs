@@ -43,7 +43,7 @@ fn lines(reply: &Reply) -> Vec<String> {
     reply.rows.iter().map(line).collect()
 }
 
-/// Returns true if the statement had no effect and failed only because the cluster was between terms.
+/// Returns true if the statement had no effect and failed only because a coordinator failover was in progress.
 fn is_between_terms(error: &Error) -> bool {
     matches!(error.sqlstate(), Some("57P03" | "57R01" | "40001"))
 }
@@ -191,8 +191,8 @@ impl SharedCluster {
     }
 
     fn cut_off(&self, id: usize) {
-        // A node can enter minority mode only while it holds its shared lock on the catalog, which it reacquires
-        // shortly after each change. No view shows when that has happened.
+        // A node can enter minority mode only while it holds the shared catalog lock, which it reacquires shortly after
+        // each catalog change. No view shows when that has happened, so wait for a fixed time.
         std::thread::sleep(Duration::from_secs(1));
         self.for_each_link(id, Network::cut);
     }
@@ -215,7 +215,7 @@ impl SharedCluster {
         self.await_absence(id);
     }
 
-    /// Waits until the other nodes continue without node `id`.
+    /// Waits until the other nodes have marked node `id` as down and can write without it.
     #[track_caller]
     fn await_absence(&self, id: usize) {
         for other in NODES.into_iter().filter(|other| *other != id) {

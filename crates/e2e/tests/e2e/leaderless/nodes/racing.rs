@@ -47,7 +47,7 @@ fn three_writers(cluster: &SharedCluster, _: &PhaseSync) {
     run(&mut last, "UPDATE pairs SET b = 3");
     cluster.run(2, "UPDATE pairs SET a = 2");
     run(&mut first, "COMMIT");
-    // The first write loses one column's value now and the other later.
+    // Node 1's write loses column `a` to node 2 now, and column `b` to node 3 when that transaction commits.
     cluster.await_rows(&[1, 2], "SELECT a, b FROM pairs", &["2,1"]);
     run(&mut last, "COMMIT");
     cluster.assert_converges_to("pairs", "SELECT a, b FROM pairs", &["2,3"]);
@@ -55,7 +55,7 @@ fn three_writers(cluster: &SharedCluster, _: &PhaseSync) {
     cluster.assert_converges_to("pairs", lost, &["main,1,1"]);
 }
 
-/// Every replica must accept whatever one replica accepted, because a failed merge would fail forever.
+/// Every replica must accept any row that one replica accepted, because a merge that fails would be retried forever.
 fn long_keys(cluster: &SharedCluster, _: &PhaseSync) {
     cluster.run(1, &format!("CREATE TABLE long (id text PRIMARY KEY, a text, b text) WITH ({THREE_REPLICAS})"));
     cluster.run(1, "CREATE INDEX ON long (a, b)");

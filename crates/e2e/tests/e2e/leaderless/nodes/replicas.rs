@@ -137,8 +137,8 @@ fn node_recovers_from_old_backup() -> io::Result<()> {
     std::fs::rename(&backup, &data)?;
     cluster.restart(3);
 
-    // Write as early as possible. The node's counter contribution is stale, and one write advances its position past
-    // the writes that it has lost.
+    // Write as early as possible. The node's counter contribution is stale, and a single write moves its sequence
+    // number past those of the writes that it has lost.
     cluster.run(3, "UPDATE t SET n = n + 100 WHERE id = 1; INSERT INTO t VALUES (5, 100)");
     // If the node accepted the write before it detected the restore, the write is discarded and listed in
     // `atoll.lost_updates`.

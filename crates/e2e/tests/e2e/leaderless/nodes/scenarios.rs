@@ -25,7 +25,7 @@ impl PhaseSync {
     }
 }
 
-/// Runs the scenarios concurrently. Each action in `phases` runs once all scenarios are waiting for it.
+/// Runs the scenarios concurrently. Each action in `phases` runs once all scenarios are waiting for its phase.
 pub fn run_scenarios(cluster: &SharedCluster, scenarios: &[Scenario], phases: &[(&'static str, &dyn Fn())]) {
     let (name_filter, began) = (env_value::<String>("ATOLL_LEADERLESS").unwrap_or_default(), Instant::now());
     let failed: Vec<&str> = std::thread::scope(|scope| {

@@ -24,8 +24,8 @@ fn next_unique() -> u64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Increments the first rows of `sums (id, n counter)`. Each counter must include all acknowledged increments, and may
-/// also include those with an unknown outcome.
+/// A client that increments the first rows of the table `sums (id, n counter)`. Each counter must include all
+/// acknowledged increments, and may also include those with an unknown outcome.
 #[derive(Default)]
 pub struct Adder {
     turn: usize,
@@ -63,8 +63,9 @@ impl Worker for Adder {
     }
 }
 
-/// Overwrites rows of `registers (id, value, previous)` under `lww`. Each acknowledged value must be visible,
-/// overwritten by a write that observed it, or listed exactly once as lost.
+/// A client that overwrites rows of the table `registers (id, value, previous)` under the `lww` conflict policy. Each
+/// acknowledged value must be visible, overwritten by a write that observed it, or listed exactly once as a lost
+/// update.
 pub struct Overwriter {
     rng: Rng,
     acknowledged: Vec<u64>,
@@ -121,8 +122,8 @@ impl Worker for Overwriter {
     }
 }
 
-/// Rewrites the single row of `drafts (id, value)` under `vector`. The row must never have more versions than there are
-/// writing replicas.
+/// A client that rewrites the single row of the table `drafts (id, value)` under the `vector` conflict policy. The row
+/// must never have more versions than there are writing replicas.
 #[derive(Default)]
 pub struct SiblingWriter {
     max_siblings: usize,
@@ -144,8 +145,8 @@ impl Worker for SiblingWriter {
     }
 }
 
-/// Increases its node's row in `marks (id, n)` and reads all rows. The table's quorums overlap, so a read must reflect
-/// every write acknowledged before the read began.
+/// A client that increases its node's row in the table `marks (id, n)` and reads all rows. The table's quorums overlap,
+/// so a read must reflect every write acknowledged before the read began.
 pub struct QuorumChecker<'a> {
     node: usize,
     acknowledged: &'a [AtomicU64; NODES.len()],
@@ -174,9 +175,9 @@ impl Worker for QuorumChecker<'_> {
     }
 }
 
-/// The expected state of `letters (id, kind)`. A row is inserted on one node and deleted by a client that adopts the
-/// inserting session's clock, so that client must find it. Deleted rows must stay deleted, and all other rows must
-/// remain.
+/// The expected state of the table `letters (id, kind)`. A row is inserted on one node and deleted by a client that
+/// adopts the inserting session's clock, so that client must find the row. Deleted rows must stay deleted, and all
+/// other rows must remain.
 #[derive(Default)]
 pub struct HandoffLedger {
     /// Rows awaiting deletion, each with the clock of the session that inserted it.
@@ -192,7 +193,10 @@ impl HandoffLedger {
         let differing = found.symmetric_difference(&self.present).filter(|id| !self.unknown.contains(id));
         let describe =
             |id: &u64| if found.contains(id) { "present although it was deleted or rejected" } else { "lost" };
-        differing.map(|id| format!("letter {id} is {}", describe(id))).chain(self.missed.clone()).collect()
+        differing
+            .map(|id| format!("row {id} of table \"letters\" is {}", describe(id)))
+            .chain(self.missed.clone())
+            .collect()
     }
 }
 
@@ -232,7 +236,9 @@ impl Worker for HandoffClient<'_> {
         if self.write(client, id, &format!("DELETE FROM letters WHERE id = {id}"))? == "DELETE 1" {
             self.ledger().present.remove(&id);
         } else {
-            self.ledger().missed.push(format!("letter {id} was not found with the clock {clock:?}"));
+            self.ledger()
+                .missed
+                .push(format!("row {id} of table \"letters\" was not found with the session clock {clock:?}"));
         }
         Ok(())
     }

@@ -27,7 +27,7 @@ pub(super) fn rejoin(site: &str) -> CatalogCommand {
     CatalogCommand::Rejoin { site: site.into() }
 }
 
-/// Formats the replicas of a fragment as `serving | joining | behind`.
+/// Formats the replicas of a fragment as `serving | joining | stale`.
 pub(super) fn replicas_of(script: &Script, table: &str, at: usize) -> String {
     let name = |id: &SiteId| script.catalog.sites[id].name.clone();
     let f = &script.table(table).fragments[at];
