@@ -168,7 +168,7 @@ async function load(sql) {
   const dialog = page.getByRole('dialog');
   await click('Split hot fragments', now);
   await click('Run', dialog);
-  await waitForText('whose rows SALT KEY can spread', dialog);
+  await waitForText('whose rows can be spread with SALT KEY', dialog);
   await click('Close', dialog);
   await click('Salt a key', now);
   await dialog.getByRole('textbox').fill(INJECTION);
